@@ -1,5 +1,5 @@
 """
-Sharding: several groups on a machine, with a process each (G1 to G9).
+Sharding: several groups on a machine, with a process each.
 
 Rules: G1, slots; G9, placement of replicas.
 """

@@ -1,5 +1,7 @@
 """
-Brings the libraries of functions from one group of a machine to the others.
+Copies the libraries of Redis functions from one group of a machine to the others.
+
+Each group runs the functions for its own keys, so each needs all libraries.
 
 Rule: R61, functions.
 """

@@ -1,6 +1,7 @@
 """
-Remote procedure calls between the group processes of one machine, over one socket pair
-for each two processes.
+Remote procedure calls between the group processes of one machine.
+
+Each pair of processes has one socket pair.
 
 Invariants: every call gets its result or a ``KVSError``.  A call that has waited for
 ``LATE_S`` is not begun.  Calls begin in the order in which they were made.  A closed
@@ -42,8 +43,10 @@ LATE_S = 1.0
 """A call that has waited this long is refused: its client may have given up, and
 written at another node."""
 CALL_S = 2.5
-"""The default timeout: it allows for ``LATE_S``, and for the second in which a node
-answers."""
+"""
+The default timeout of a call: ``LATE_S`` for its wait, plus the second within which a
+node answers a request.
+"""
 EXPIRY_CHECK_S = 0.25
 UNSENT_BYTES_MAX = 64 * MIB
 """If the other process has left this much unread, calls in both directions fail."""
@@ -71,8 +74,9 @@ class _Message(msgspec.Struct, array_like=True, gc=False):
     """The number of the call; negated in its answer, and 0 if the call needs no
     answer."""
     name: str
-    """The name of the procedure; an answer has the code of its error here, or
-    nothing."""
+    """
+    The name of the procedure.  In an answer: the error's code, or empty on success.
+    """
     sent: float
     """When the message was sent; all processes of a machine have the same clock."""
     content: msgspec.Raw

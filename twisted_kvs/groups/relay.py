@@ -61,7 +61,10 @@ COMMANDS: Procedure[tuple[int, RelayedRequest], tuple[Answer, bool]] = Procedure
 """The HTTP relay for Redis commands, with an id.  It also returns whether the commands
 have popped elements; ``SENT`` must then follow."""
 SENT: Procedure[tuple[int, bool], None] = Procedure("sent", tuple[int, bool], None)
-"""Says whether the answer with this id was sent, to confirm or undo its pops."""
+"""
+Tells the other group whether the answer with this id was sent to the client.  That
+group then confirms the pops, or puts the elements back.
+"""
 
 
 def relay(

@@ -42,8 +42,10 @@ SUBSCRIBERS: Procedure[CountSubscribers, dict[bytes, int]] = Procedure(
     "subscribers", CountSubscribers, dict[bytes, int]
 )
 MARGIN_S = 0.2
-"""How much longer a process waits for another group than that group waits for a silent
-peer."""
+"""
+When a process asks another group, that group may itself wait for a silent peer.  The
+asking process waits this much longer.
+"""
 ADDRESSES_MAX = 16
 """Cache size for the shard list that Redis Cluster clients get: it is kept for each
 local address at which clients connect, up to this many."""

@@ -7,8 +7,8 @@ budget of their own, so that a cluster converges even if clients overload it.
 
 Requests that wait in sockets cannot be counted.  So ``LoadShedder`` limits how long
 HTTP clients are served after one poll of the sockets.  Requests that are read after
-that time have waited at least as long.  They get 503 at once, because an answer would
-miss the promised second.
+that time have waited at least as long.  They get 503 at once, because a node promises
+to answer each request within a second.
 """
 
 from __future__ import annotations
@@ -57,7 +57,10 @@ class BoundedCounter:
     _unit: str
     """Names the unit in the error message."""
     used: int = 0
-    """A caller adds to this directly if it has checked before, or must not fail."""
+    """
+    The amount in use.  A caller adds to it directly if it has checked before, or must
+    not fail.
+    """
 
     def check(self, amount: int) -> None:
         """Raise ``Overloaded`` if ``amount`` would exceed the limit."""
@@ -172,7 +175,7 @@ class PortState:
         bytes_max = settings.body_bytes_in_flight_max
         self.clients = RequestBudget(settings.requests_in_flight_max, bytes_max)
         self.peers = RequestBudget(PEER_REQUESTS_MAX, bytes_max)
-        # A slow upload of a shop takes a connection, and no time of the node.
+        # A shop's slow upload holds a connection, but costs the node little time.
         self.shops = RequestBudget(
             settings.connections_max // 2, bytes_max, "requests of shops in progress"
         )

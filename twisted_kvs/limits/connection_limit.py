@@ -38,7 +38,9 @@ class Activity(enum.Enum):
 
 
 class CountedConnection(Protocol):
-    """What a port calls on its HTTP or Redis connections to enforce its limits."""
+    """
+    The methods by which a port enforces its limits on an HTTP or Redis connection.
+    """
 
     def check(self, now: float) -> None:
         """Close the connection if it exceeds a time limit."""

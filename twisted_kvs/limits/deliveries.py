@@ -1,8 +1,9 @@
 """
 Confirms the pops of a connection when TCP has acknowledged their replies.
 
-A pop is undone if the connection ends before that, or if the client had closed the
-connection before the reply.
+If a worker dies while its ``BLPOP`` is being answered, the job must not be lost.  So a
+pop is undone if the connection ends before that acknowledgement, or if the client had
+closed the connection before the reply.
 
 Rule: R43, pops.
 """
@@ -21,8 +22,10 @@ from .outbox import Outbox, reading_limit_s
 POLL_S = 0.05
 """How often the send buffers are checked while they hold the reply to a pop."""
 RESET_S = 0.3
-"""A closed socket answers data with a TCP reset within this time.  Only that reset
-distinguishes it from a client that has only ended its input, and still reads."""
+"""
+A closed socket answers data with a TCP reset within this time.  Only that reset tells a
+client that is gone from one that has only stopped sending, and still reads.
+"""
 
 
 class _Delivery(Struct):

@@ -83,7 +83,9 @@ class Outbox:
                 self._full_since = self._now()
 
     def send_now(self, answer: bytes) -> None:
-        """Do ``put`` and ``send`` together; all earlier answers must have left."""
+        """
+        Send an answer without buffering it; all earlier answers must have been sent.
+        """
         self._send(answer)
         if self.full:
             self.unread_bytes += len(answer)
@@ -102,7 +104,7 @@ class Outbox:
         self.is_paused = True
 
     def resume(self) -> None:
-        """Let the next ``send`` send again."""
+        """End a pause, so that the next ``send`` sends the buffered answers."""
         self.is_paused = False
 
     def release_unread(self) -> None:
@@ -119,8 +121,8 @@ class Outbox:
 
     def progress(self) -> tuple[int, float]:
         """
-        Return how many bytes TCP has delivered, and for how many seconds the calls of
-        this method have seen that number.
+        Return how many bytes TCP has delivered, and for how many seconds that number
+        has not changed, as far as the calls of this method have seen.
         """
         delivered = self.socket.written - self.socket.undelivered_bytes()
         if self._progress[0] != delivered:

@@ -38,7 +38,7 @@ _CONTAINERS = frozenset(
 )
 """The commands with subcommands, of which this store may support only some."""
 _REDIS_PY_PROBE = "client|maint_notifications"
-"""redis-py tries this on each connection, and expects the error."""
+"""A command that redis-py tries on each connection; it expects the error."""
 # Recognize these errors by their text, since only the text travels between nodes.
 _UNSUPPORTED = re.compile(
     r"(?:ERR )?((?:[A-Z_ -]{1,40}|this form of CLUSTER) is not supported: [ -~]{,200}"

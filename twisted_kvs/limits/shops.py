@@ -1,5 +1,5 @@
 """
-The limits and the patience of head office for the requests of shops.
+Head office's limits of time and memory for the requests of shops, over slow lines.
 
 A shop uploads 1 MB at 64 kbit/s, which takes two minutes.  By the limits for clients,
 its request would end after 45 s, at each try.  So a request with a valid link token
@@ -30,11 +30,15 @@ SILENCE_S = 120.0
 """Time limit for a shop's connection that moves no bytes in a request or answer.  On a
 slow line, they may queue for a minute behind those of the shop's other connections."""
 PROXY_BYTES_MAX = 4 * MIB
-"""What a proxy takes into its sockets, with Linux's defaults.  It may read nothing more
-until it has passed that on."""
+"""
+How many bytes a reverse proxy buffers in its sockets, with Linux's defaults.  It may
+read nothing more until it has passed them on to the shop.
+"""
 SHOP_BYTES_MAX = 48 * MIB
-"""Limit for the request bodies and unread answers of one shop: the largest message, and
-half as much for its other rules."""
+"""
+Limit for the request bodies and unread answers of one shop: the largest message, and
+half as much again for the other rules of its link.
+"""
 UNREAD_BYTES_MAX = 128 * MIB
 """Limit for the unread answers of all shops together."""
 SMALL_BYTES = 64 * 1024
@@ -46,7 +50,7 @@ connections may seem open after the shop's address has changed."""
 
 
 class ShopConnection(CountedConnection, Protocol):
-    """What the limits need of a connection to the HTTP port."""
+    """The interface that these limits need of a connection to the HTTP port."""
 
     @property
     def held_bytes(self) -> int:
@@ -133,9 +137,10 @@ class Shops:
 
     def reading_limit_s(self, shop: Shop, sent_bytes: int) -> float:
         """
-        Return for how long a connection may take no more of its answers.
+        Return how long a shop's connection may go without reading any of its answers.
 
-        :param sent_bytes: what it has taken so far, and a proxy may still hold.
+        :param sent_bytes: the bytes that it has read so far, which a reverse proxy may
+            still be passing on.
         """
         refused_at = max(shop.refused_at, self._answer_refused_at)
         if self._clock.seconds() - refused_at < SILENCE_S:

@@ -71,7 +71,7 @@ class Wiring:
     connections: PeerConnections
     traffic: Traffic
     certificates: Certificates | None
-    """None: connections to peers are in plain text."""
+    """The certificates for TLS; None if connections to peers are in plain text."""
     peer_warnings: PeerWarnings
     port_offset: int
     """Added to the port in a peer's name: each group has a port of its own."""
@@ -341,7 +341,11 @@ class PeerCall:
         self.reply.errback(error)
 
     def _hang_up(self, *, is_suspect: bool) -> None:
-        """Close the connection; ``is_suspect``: the peer or the network has failed."""
+        """
+        Close the connection.
+
+        :param is_suspect: whether the peer or the network has failed.
+        """
         connection, self._connection = self._connection, None
         if connection is None:
             return

@@ -5,8 +5,8 @@ Gossip shares its connections with forwarded requests, and so keeps them open: a
 cannot wait for a new connection to a far peer.  TLS, deadlines and size limits belong
 to the connection, so they hold for treq, too.
 
-Invariant: Twisted reads an answer only after its signature header is verified, and none
-of its unsigned headers.  It would accept headers without end and log each
+Invariant: Twisted gets an answer only after its signature header is verified, and never
+gets the unsigned headers.  Otherwise it would accept headers without end and log each
 ``100 Continue``, and treq would decompress bodies and keep cookies.
 """
 

@@ -1,5 +1,6 @@
 """
 Local storage of a node's versions: SQLite, with its files on disk or in memory.
 
-``api.py`` explains stages and full joins.
+Begin with ``sqlite/tables/columns.py``, which shows the row of a version, and with
+``committer.py``, which starts each commit.  ``api.py`` has the invariants of a store.
 """

@@ -1,12 +1,35 @@
 """
-The writes that Redis clients may see before their commit.
+Keeps the Redis writes that were answered before their commit, even if that fails.
 
-Before an early answer, ``promise`` appends all uncommitted versions to the journal.
-It also schedules their commit within ``KVS_REDIS_COMMIT_MS``.
+With ``KVS_REDIS_COMMIT_MS=400``, the primary answers a write at once and commits it
+within 400 ms: an early answer.  But a commit can fail, and the replica then returns to
+its last durable state.  That would take back a write whose client has got ``OK``::
+
+    SET k new       OK; the disk still has "old"
+                    the disk fills up, and the commit is rolled back
+    GET k           "old" without this module, "new" with it
+
+So before each early answer, ``promise`` appends all uncommitted versions to the journal
+(``journal.py``), keeps them in memory, and schedules their commit.  After a rollback it
+applies them again from memory, and after ``kill -9`` from the journal.  The journal is
+not synced, since that is the wait which early answers avoid: a power cut can lose them.
+
+A timer alone would not limit that loss, because the disk may be slow.  So ``promise``
+refuses while an early write is older than the interval, if the disk has little room, or
+if the writes are too many or too large.  The client then waits for its commit.
 
 Invariants: all writes that are in the journal but not durable were appended within one
-such interval.  No commit succeeds without the writes that were logged before it began,
-also after a rollback or ``kill -9``.  So these writes are in time for compaction.
+interval.  No commit succeeds without the writes that were appended before it began,
+also after a rollback or ``kill -9``.  So peers cannot compact a later state of this
+node and then meet an older write from its journal.
+
+``requests/early_answers/at_primary.py`` calls ``promise``.  The ``Committer`` owns the
+``EarlyWrites``, and reports each commit and rollback.  In this module, "logged" means
+appended to the journal.
+
+The example is ``test_full_disk`` in ``tests/resp/test_early_answers.py``; see also
+``test_kill`` and ``test_slow_disk``.  Details:
+``docs/internals/protocol/early-answers.md``.
 
 Rules: R12, stable; R55, early answers.
 """
@@ -85,7 +108,7 @@ class EarlyWrites:
         self.pending: deque[_Uncommitted] = deque()
         """The commits that early answers depend on; empty if all are durable."""
         self.logged_vv: WireVector = {}
-        """The applied VV at the last successful call of ``promise``."""
+        """The replica's version vector in memory at the last successful ``promise``."""
         self._unlogged = self._replica.log_versions() if self._window_ms else []
         if self._journal is not None:
             self._replay(_recover(self._storage, self._replica))
@@ -212,10 +235,9 @@ def _recover(storage: SqliteStorage, replica: Replica) -> list[Version]:
     """
     Take the early answers that the last process has left, and return their versions.
 
-    In each past, the retired actors replace the marker of their generation.
-
-    Stop at the first version that names an unknown generation of retired actors: the
-    database has lost an earlier commit.
+    A stored past has one marker for a generation of retired actors
+    (``sqlite/tables/vectors.py``), which is expanded here.  Stop at the first version
+    that names an unknown generation: the database has lost an earlier commit.
     """
     assert storage.journal is not None and storage.log is not None
     versions: list[Version] = []

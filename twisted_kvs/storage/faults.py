@@ -96,7 +96,11 @@ def is_damage(error: Exception) -> bool:
 
 
 def is_of_the_machine(error: Exception) -> bool:
-    """Whether an error comes from disk, memory or locks; it may end a transaction."""
+    """
+    Whether an error comes from disk, memory or locks, and not from a bug.
+
+    Such an error may have ended the transaction.
+    """
     is_of_query = (
         code_of(error) & _PRIMARY_CODE_MASK in _QUERY_ERRORS or code_of(error) <= 0
     )
@@ -107,8 +111,8 @@ def copies_on_write(path: Path) -> bool:
     """
     Whether the file system needs new blocks to overwrite a file, as btrfs does.
 
-    Such a file system reports no number of inodes.  Unlike its name, this shows through
-    the overlay of a container.
+    Such a file system reports no number of inodes.  The test uses that and not the file
+    system's name, which the overlay of a container hides.
     """
     return not os.statvfs(path).f_files
 
@@ -123,7 +127,7 @@ def sync_file(descriptor: int) -> None:
 
 def make_durable(path: Path) -> None:
     """
-    Put on the disk all that a read of a file shows; for what the last process has left.
+    Make sure that the disk has all readable bytes of a file of the last process.
 
     After ``kill -9`` the end of a file may be readable, but not synced.  A sync is not
     enough, though.  If a write to the disk has failed, Linux keeps its pages in the

@@ -29,7 +29,9 @@ from .journal import JournalRecord
 from .progress import LastProgress
 
 LOG_FILE = "kvs.commits"
-"""Not ``*.log``, which tools rotate and backups leave out."""
+"""
+The name does not end with ``.log``: tools rotate such files, and backups skip them.
+"""
 _START = struct.Struct("<8sI")
 """The store's ``magic``, and the checksum of the rest of the record."""
 _HEADER = struct.Struct("<IQ?I")
@@ -58,7 +60,9 @@ def magic_of(store_id: str) -> bytes:
 
 
 class LogContents:
-    """What the last process has left in the log; reading it changes no file."""
+    """
+    The records that the last process has left in the log; reading changes no file.
+    """
 
     def __init__(self, directory: Path, store_id: str, stored_serial: int) -> None:
         """

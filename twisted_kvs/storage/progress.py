@@ -1,17 +1,36 @@
 """
-The file that lets a start notice lost writes: it says how far the last process got.
+Keeps a node from starting silently without writes that it has acknowledged.
 
-SQLite mistakes damage in its write-ahead log for the end of that file.  A start makes
-the same mistake if the last record of the log (``kvs.commits``) is damaged.  Either
-file then shows an older state, as after a torn last write.
+A node is killed, and the next start finds that the last record of ``kvs.commits`` (the
+log of small commits) has a wrong checksum.  That can have two causes:
 
-The progress file is never synced.  It is exact after ``kill -9``.  After a power cut it
-is as old as the kernel's last write-back, usually up to half a minute.  It is not
-mapped into memory: on a full copy-on-write file system, a write to the mapping would
-kill the process.
+1. The crash has interrupted the write.  No client got an answer, and the node must
+   start without that commit.
+2. The commit was complete and acknowledged, and the disk has changed a byte since.
+   If the node started, it would show the old value, and no message would say so.
 
-Invariant: the file never names a commit that is not synced.  The journal is not
-synced, so its size counts only while the machine has not restarted.
+The log looks the same in both cases.  To refuse every invalid end would keep a node
+from starting after an ordinary crash.  SQLite has the same problem: it takes damage in
+its write-ahead log for the end of that file.
+
+So after each sync, the store writes the number of its commits into ``kvs.progress``.
+In case 1 the start finds as many commits as that file names.  In case 2 it finds fewer,
+refuses, and names ``kvs rescue``.  A progress file that is missing or damaged reads as
+0, and raises no alarm.
+
+The file is never synced, which would cost each commit a second sync.  It is exact after
+``kill -9``.  After a power cut it is as old as the kernel's last write-back, usually up
+to half a minute.  It is not mapped into memory: on a full copy-on-write file system, a
+write to the mapping would kill the process.
+
+Invariant: the file never names a commit that is not synced.  It also has the size of
+the journal of early answers.  The journal is not synced, so that size counts only while
+the machine has not restarted.
+
+``Log`` and ``Journal`` write the file, and ``check_database`` compares it at a start.
+The cases are ``test_torn_commit`` and ``test_damaged_file`` in
+``tests/storage/sqlite/test_files.py``.  Details:
+``docs/internals/protocol/replication.md``.
 """
 
 from __future__ import annotations
@@ -31,7 +50,7 @@ another seed reads as 0."""
 
 
 class LastProgress(NamedTuple):
-    """What the last process has written at least; 0 if that is not known."""
+    """How far the last process has got at least; a field is 0 if that is not known."""
 
     stored_serial: int
     """The number of commits in the database."""

@@ -1,9 +1,9 @@
 """
-Lets a store start again that lacks its last commits, with all that is intact.
+Lets a node start again after damage to its last commits, and keeps the intact ones.
 
 The only node is killed after 300 acknowledged ``SET``s, and the disk damages one bit in
 the last record of ``kvs.commits``.  The start refuses, because a commit is missing.
-Without that file the node would start, but 299 intact writes would be gone, too.
+To discard that file is no remedy: 299 intact writes would be gone, too.
 
 A rescue keeps the longest unbroken run of commits.  Intact records behind the damage
 are not applied: they build on the missing commit, and might leave half of a list or
@@ -52,7 +52,9 @@ _ROWS = select_stored("stage, hash, ts", "1")
 
 
 class Rescue(NamedTuple):
-    """What is intact in a damaged store, and the step that lets the store start."""
+    """
+    The intact commits of a damaged store, and the repair that lets the store start.
+    """
 
     logged: LogContents
     wal: Path

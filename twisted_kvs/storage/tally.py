@@ -1,7 +1,8 @@
 """
 The checksum of a store, its number of versions, and the progress of its stages.
 
-``api.py`` explains stages and the ``Fence`` of a full join.
+Replicas with the same writes compare their checksums, to notice that their data has
+diverged.  ``api.py`` explains stages and the ``Fence`` of a full join.
 
 Invariant: after every commit ``live_hash`` is the XOR of ``version_hash`` over all
 visible versions, and the counts match the stored versions.  A version is visible
@@ -74,8 +75,10 @@ class Tally(Struct):
     valid: dict[int, int] = field(default_factory=dict)
     """For each visible stage, the oldest first: how many versions are left to fold."""
     active_fences: dict[int, ActiveFence] = field(default_factory=dict)
-    """By stage.  Such a stage stays in ``valid``, even if all its versions are
-    folded."""
+    """
+    The fences of unfinished full joins, by stage.  Such a stage stays in ``valid``,
+    even if all its versions are folded.
+    """
     filling: dict[int, Filling] = field(default_factory=dict)
 
     @property
@@ -105,8 +108,8 @@ class Tally(Struct):
         """
         Replace ``readable`` by the result of ``count``; after a bug, stop counting.
 
-        The commit goes on.  If it failed, the same key would end each replica at each
-        start.
+        A bug in ``count`` does not fail the commit.  If it did, the key that triggers
+        the bug would stop every replica, again after each start.
         """
         if self.count_fault:
             return

@@ -41,9 +41,11 @@ from .layout import GroupLayout, PortRange
 FIRST_GROUP_FD = 3
 """In a child, the socket to group ``n`` has the descriptor ``FIRST_GROUP_FD + n``."""
 HURRY = signal.SIGUSR2
-"""The signal that stops a child without a drain.  A second SIGTERM cannot be used for
-this, because a normal stop may already deliver two: one from the init system, and one
-from the launcher."""
+"""
+The signal that stops a child without a drain, the wait for its clients to leave.  A
+second SIGTERM cannot be used for this, because a normal stop may already deliver two:
+one from the init system, and one from the launcher.
+"""
 BLOCKED = signal.SIGINT, signal.SIGUSR1, signal.SIGHUP
 """A child starts with these signals blocked.  SIGINT and SIGUSR1 stay blocked: they are
 for the launcher, though a terminal sends Ctrl-C to all processes."""

@@ -34,7 +34,7 @@ class MachineDirectory(Service):
         self._machine, self._setting = machine, given
         self._lock = ExitStack()
         self.warnings: list[str] = []
-        """What ``check`` has found for the log."""
+        """The warnings that ``check`` has found, to be logged at the start."""
 
     def check(self) -> None:
         """

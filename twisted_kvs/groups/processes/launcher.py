@@ -130,7 +130,7 @@ class Launcher(Service):
     _reactor: Any
     _layouts: Sequence[GroupLayout]
     _start_lines: Sequence[str]
-    """Logged at the start, before the warnings."""
+    """The lines that the launcher logs at the start, before the warnings."""
     _warnings: Sequence[str]
     _queue: LogQueue
 
@@ -218,7 +218,9 @@ class Launcher(Service):
         self._signal(signal.SIGHUP)
 
     def hurry(self) -> None:
-        """End the waits of all groups now; does nothing if they are not stopping."""
+        """
+        Make all groups stop without waiting any longer; do nothing unless they stop.
+        """
         if self._end_waits():
             self._log.info(HURRIED)
 

@@ -236,7 +236,7 @@ class _MachineStores:
         if stored not in COUNTS:
             raise StoreRefused(f"{path}: damaged: names {stored} groups")
         for count in COUNTS[1:]:
-            # No crash leaves this, but mixing the files of several backups does.
+            # A crash cannot cause this state, but a mix of several backups can.
             newer = _groups_path(self._root, count)
             if count > stored and newer.exists():
                 fault = "missing" if identity is None else "from before the split"
@@ -381,7 +381,7 @@ class _MachineStores:
 
 
 class _Progress:
-    """Logs how far a split is; nothing if there is no data."""
+    """Logs the progress of a split, unless the stores are empty."""
 
     _log = Logger()
 

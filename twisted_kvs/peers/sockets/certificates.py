@@ -166,7 +166,7 @@ def _read(files: TlsFiles) -> _Contexts:
                 f"certificate that is valid by {files.authorities}, as for other nodes "
                 f"({error.verify_message})"
             ) from None
-        # An expired certificate does not stop the start: a new one needs no restart.
+        # Start with an expired certificate, too: it can be renewed without a restart.
         expires = 0.0
     return _Contexts(server, client, expires)
 

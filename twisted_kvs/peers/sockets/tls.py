@@ -35,9 +35,11 @@ PIECE_BYTES = 16 * 1024
 """The most bytes that are encrypted or decrypted at once: one TLS record.  This bounds
 OpenSSL's buffers, which never shrink while the connection is open."""
 PATIENT = b"kvs-link"
-"""A shop offers this protocol beside HTTP (ALPN).  Its handshake then waits while the
-node is busy: a thousand handshakes at once would delay all other clients for
-seconds."""
+"""
+The protocol name that a shop offers beside HTTP (ALPN) to say that it can wait.  The
+node then delays the handshake while it is busy: a thousand handshakes at once would
+delay all other clients for seconds.
+"""
 
 
 class TlsFailed(Exception):
@@ -138,7 +140,9 @@ class TlsConnection:
     # The transport of the protocol above.
 
     def write(self, data: bytes) -> None:
-        """Send; what is written before the handshake is over is dropped."""
+        """
+        Send data; data that is written before the handshake is complete is dropped.
+        """
         if self._tls is None:
             self.sender.send(data)
         elif self._is_ready and not self._has_ended:
@@ -226,7 +230,7 @@ class TlsServer(TlsConnection):
                 self._begin()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self._refuse = None  # It refers to the protocol, too.
+        self._refuse = None  # Drop its reference to the protocol.
         super().connectionLost(reason)
 
     def _begin(self) -> None:

@@ -1,5 +1,5 @@
 """
-Time the clean-up that removes deleted values from the files of a store.
+Schedules the clean-up that removes deleted values from the files of a store.
 
 Until then such a value stays in ``kvs.commits``, in spare pieces and in the
 write-ahead log.  An idle store erases these copies, and also returns its free disk

@@ -26,7 +26,7 @@ DAMAGED_VALUES_MAX = 1000
 
 
 class DatabaseReader(Protocol):
-    """What the decorator ``reads`` needs of a store or snapshot."""
+    """The interface that the decorator ``reads`` needs of a store or snapshot."""
 
     def cannot_read(self, error: apsw.Error) -> None:
         """React to a read that has found the database damaged: the node must stop."""

@@ -28,8 +28,9 @@ PIECE_WEIGHT = 8
 """The pieces of large values count this many times towards a checkpoint: each of their
 pages must be copied, and 16 MB of them would take 50 ms."""
 TRUNCATE_BUSY_MS = 20
-"""How long a truncation of the WAL waits for readers; the node's own reads are
-short."""
+"""
+How long a truncation of the WAL waits for readers; the node's own reads are short.
+"""
 _PAGES_MAX = 2**32 - 2
 WAL_BYTES_MAX = 2**30
 CAPPED_WAL_BYTES_MIN = 20 * 2**20

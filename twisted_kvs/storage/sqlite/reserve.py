@@ -1,24 +1,38 @@
 """
-The disk space that a store keeps in reserve, so that deletes can free a full disk.
+Keeps disk space in reserve, so that clients can still delete keys on a full disk.
 
-The usable space of a store is the free space of the disk, the ballast file, and what a
-checkpoint and a vacuum would give back.  When it is low, the node accepts no writes
-that add data.
+A delete needs space before it frees any: it writes a tombstone, and SQLite writes each
+changed page to its write-ahead log (WAL) first.  Without a reserve, a node whose disk
+is full could never empty it.  Take three replicas with a disk of 48 MiB each::
 
-The ballast file keeps a part of that space from other programs.  It shrinks
-when SQLite finds the disk full, and grows again as soon as it can.  On a disk with much
-free space there is no ballast, and this module adds no work to a commit.
+    SET k0 <200 KB>, SET k1 ...      until the node refuses with MISCONF
+    other files take the last byte   and the nodes restart
+    delete k0, then FLUSHALL         both succeed, and then writes do again
 
-On btrfs an overwritten page takes new blocks, and a file gives back only whole extents.
-Freed space shows only after the file system's next transaction.
+To refuse writes early is not enough, because another program can take the space that is
+left.  So the store holds that space in a file without content, ``kvs.ballast``, here of
+6 MiB.  The ballast shrinks when SQLite finds the disk full, and grows again as soon as
+it can.  A disk with much free space has no ballast, and commits have no extra work.
+
+The usable space of a store is the free space of the disk, the ballast, and what a
+checkpoint and a vacuum would give back.  Below 1.5 ballasts it is low: the node accepts
+no writes that add data until it is 1.75 ballasts again (``missing_bytes``).
 
 Invariants:
 
 * A commit leaves room for the later commits that free space.  Values from peers must
-  leave the most, then this node's own values, its deletes, and the parts of a stage.
-  The deletes of peers and compaction leave only what the write-ahead log needs.
-* The ballast keeps what the next checkpoint adds to the database.  A write-ahead log
-  (WAL) that could not be checkpointed would end all commits.
+  leave the most, then this node's own values, its deletes, and the parts of a large
+  delta.  The deletes of peers and compaction leave only what the WAL needs.
+* The ballast keeps what the next checkpoint adds to the database.  A WAL that could not
+  be checkpointed would end all commits.
+
+On btrfs an overwritten page takes new blocks, and a file gives back only whole extents.
+Freed space shows only after the file system's next transaction.
+
+``SqliteStorage`` passes each commit through ``Reserve.run``.  It calls ``Reserve.tend``
+at the start, and in each gossip round while the disk is nearly full.  The example is
+``test_deletes`` in ``tests/process/worst/test_full_disk.py``.  Details:
+``docs/internals/protocol/replication.md``.
 
 Rule: R6, knowledge, applied and durable.
 """
@@ -80,11 +94,14 @@ _BTRFS_START_SYNC, _BTRFS_WAIT_SYNC = 0x80089418, 0x40089416
 WAL_PINNED_S = 2.0
 """A write-ahead log that a reader has held for this long is not usable space."""
 NO_RESERVE = 0
-"""In place of the number of stores that share a disk: keep no reserve on it."""
+"""
+The value of ``groups``, the number of stores that share a disk, for a store that keeps
+no reserve.
+"""
 
 
 class Reserve:
-    """The reserve of one store; all that changes it runs on the thread that writes."""
+    """The reserve of one store; only the store's writing thread changes it."""
 
     _log = Logger()
 
@@ -95,7 +112,9 @@ class Reserve:
         self._wal_path = database.with_name(database.name + "-wal")
         self._ballast = database.with_name(BALLAST_FILE)
         self.near_bytes = 0
-        """With less free space ``tend`` has work to do."""
+        """
+        With fewer free bytes than this, the disk is nearly full and needs a ballast.
+        """
         self.is_nearly_full = self.is_wal_too_long = False
         """
         Whether the disk is full enough for a ballast, and the WAL too long for it.
@@ -125,7 +144,10 @@ class Reserve:
     @property
     def _baseline(self) -> int:
         """
-        The peak of the usable space while low, less what other programs took since.
+        The space that commits share while the disk is low, each kind up to a fraction.
+
+        It is the peak of the usable space while low, less what other programs took
+        since.
         """
         return min(
             self._peak_usable, self._usable + max(0, self._used - self._least_used)

@@ -1,11 +1,16 @@
 """
 Copy a store with only some of its keys, to split it into groups.
 
-The copy has the whole state record: all version vectors, the view, retired actors and
-cuts.  Of its own keys it has the versions and the graves.  It keeps the visible stages,
-each with its ``Fence``.  To the copy's replica, the writes of other keys look like
-writes that were overwritten.  Each copy has the catalog of functions, and all bulk
-seals, which then list only its own keys.
+``groups/processes/splitting.py`` calls this at a start with more groups than before.
+
+Each copy has the whole state record, with all version vectors and the view.  So to the
+copy's replica, the writes of other keys look like writes that were overwritten, and it
+does not ask its peers for them.
+
+Of its own keys, a copy has the versions, and the compacted deletes that the change feed
+needs.  It keeps the visible stages, each with its ``Fence`` (``storage/api.py``).  It
+also has the catalog of functions, and all bulk seals (tombstones for many keys), which
+then list only its own keys.
 
 Invariants: checksum and counts of the copy match its rows.  Damage is never
 hidden: a row keeps its hash, and a database whose keys or checksum are wrong is not

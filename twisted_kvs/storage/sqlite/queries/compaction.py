@@ -1,6 +1,10 @@
 """
 SQL for compaction: find tombstones and rows with a past, and drop pasts.
 
+The past of a version lists the writes that it comes after.  It can go once every member
+has the version.  A seal is the tombstone by which compaction ends a deleted key, and a
+grave is the dot and key that the change feed keeps of it.
+
 Rules: R9, delete; R11, forget pasts; R45, eviction; R46, absent members.
 """
 
@@ -189,7 +193,8 @@ class UncompactedRows:
         """
         Remove the seals that are left in a range; return their number and size.
 
-        All are in ``pasts.seals``: VV covered the range, so no version came later.
+        ``pasts.seals`` lists them all: the replica already had every write of the range
+        when it made that list.
         """
         wanted = 0, *self._span(pasts)
         [(count, key_bytes)] = self._execute(_MEASURE_SEALS, wanted)

@@ -1,14 +1,32 @@
 """
-Hides expired values from lists of keys, so that a listing need not skip them.
+Keeps listings such as ``SCAN`` fast while many expired values wait for compaction.
 
-While a member is away, millions of expired values may wait for it.  To hide a row
-is to move it among the tombstones in the index of keys (``liveness.py``).  Its version
-is unchanged: reads by key, dot or expiry find it, and peers get it.
+An expired value stays in the store until all members have it, because it must still win
+against an older write that a member may bring.  While one member is away, millions can
+pile up.  Say ``k1`` to ``k399`` have expired, and only ``z`` is left.  A listing would
+read all those rows to return ``z``.  A condition on the expiry in the query does not
+help: SQLite would still visit each row.
+
+The index of keys has the tombstones apart, so that a listing can jump over them
+(``liveness.py``).  To hide a row is to move it among them.  The listing then takes as
+many steps with 399 expired keys as with 4.  The version itself is unchanged: reads by
+key or expiry find it, and peers get it.
+
+Hiding can be undone.  If ``a`` is hidden at time 20, when it expires, and the clock is
+set back to 19, listings show ``a`` again, and ``hide_until`` moves its row back.
+
+In each gossip round, ``eviction/evictor.py`` has the store hide the values that expired
+a minute ago, or a second ago while compaction is blocked.  ``CommitWriter`` then calls
+``hide_until`` between commits, and ``hide_expired_rows`` for rows that arrive expired.
 
 Invariant: only rows up to ``hidden_until``, an entry of the TTL index, are hidden.
-That bound is stored in the transaction that changes the rows.  The rows of lists and
-streams, and receipts are never hidden, and neither is anything in a store of an
-older format.
+That bound is stored in the transaction that changes the rows.  Internal keys, such as
+the rows of lists and streams, are never hidden.  Neither is a value that a merge may
+bring back (``_may_outlive``).
+
+The examples are ``test_steps_do_not_grow`` and ``test_clock_is_set_back`` in
+``tests/storage/sqlite/test_hiding.py``.  Listings:
+``docs/internals/protocol/requests.md``.
 
 Rules: R24, lists; R32, join; R42, sequences and rows; R46, absent members.
 """
@@ -142,9 +160,10 @@ def hide_expired_rows(rows: list[AllColumns], hidden_until: Expiry) -> list[AllC
 
 def _may_outlive(value: bytes) -> bool:
     """
-    Whether a join may show a value after all siblings have expired: a string with
-    concurrent writes can lose its TTL if a sibling has deleted only the winner,
-    and so can a field of a hash.
+    Whether a merge may show a value although all its siblings have expired.
+
+    A string with concurrent writes can lose its TTL if a sibling has deleted only the
+    winning write.  The same can happen to a field of a hash.
     """
     if has_field_ttls(value):
         return True

@@ -1,5 +1,7 @@
 """
-Reads the rows of a key without its long values (``core/unread.py``).
+Reads the rows of a key without its long values, for a write that only replaces them.
+
+Otherwise a ``DEL`` of many large values would load them all; see ``core/unread.py``.
 
 Rule: R64, bounded transactions.
 """

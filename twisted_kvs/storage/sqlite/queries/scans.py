@@ -115,7 +115,7 @@ def changed_keys(
     """Implement ``SqliteStorage.changed`` for some ranges of primary keys."""
     changes: list[Change] = []
     named, left = actors.named, examined_max
-    # Numbers of actors differ between nodes, so go by their names.
+    # Sort by the names of actors, because their numbers differ between nodes.
     for span in sorted(spans, key=lambda span: named(span[1])):
         rows = list(connection.execute(CHANGED, (*span, left)))
         for packed, key, stage in rows:
@@ -186,7 +186,9 @@ def find_excluded(
 def scan_expiring(
     connection: apsw.Connection, before: Expiry, versions_max: int, bytes_max: int
 ) -> list[tuple[Expiry, str]]:
-    """Return the entries of the TTL index before one, with their keys, latest first."""
+    """
+    Return the entries of the TTL index before ``before``, with keys, latest first.
+    """
     rows = list(connection.execute(EXPIRING, (*before, versions_max)))
     if bytes_max:
         sizes = list(accumulate(length for *_, length in rows))

@@ -1,10 +1,41 @@
 """
 Convert versions to rows of the database and back.
 
-Invariant: the primary key of a row is its dot, ``number of the actor << 43 | counter``.
-So the versions of an actor are stored next to each other, in the order of their
-counters: deltas are read sequentially, and appending does not split pages.  That
-allows a million actors, and three months of a million writes a second in one process.
+The table ``version`` has one row for each write, not for each key.  An actor is one
+process of a node, and counts its writes.  Actor and counter together are the write's
+dot.  Here actor ``A`` sets ``k``, and then ``B`` overwrites it and deletes it:
+
+>>> database = apsw.Connection(":memory:")
+>>> _ = database.execute("CREATE TABLE actor (id, name)")
+>>> pack = ActorNumbers(database).pack
+>>> pack(Version("A", 1, "k", b'"red"', ts=100, past={}), stage=0)
+(8796093022209, 'k', b'"red"', 100, None, 0, 8188294999506254866, 0, 2891107167)
+>>> row = pack(Version("B", 1, "k", b'"blue"', ts=200, past={"A": 1}), stage=0)
+>>> divmod(row[DOT], 2**43), row[VALUE], msgspec.msgpack.decode(row[4])
+((2, 1), b'"blue"', [1, 1])
+>>> row = pack(Version("B", 2, "k", None, ts=300, past={"A": 1, "B": 1}), stage=0)
+>>> divmod(row[DOT], 2**43), row[VALUE], msgspec.msgpack.decode(row[4])
+((2, 2), b'', [1, 1, 2, 1])
+
+The columns are, in this order:
+
+* ``dot``: ``number of the actor << 43 | counter``.  8796093022209 is write 1 of actor
+  number 1, which is ``A``.
+* ``key`` and ``value``.  The empty value of the third row makes it a tombstone.
+* ``ts``: the timestamp in microseconds, which decides between siblings.
+* ``past``: the writes that this one comes after, as pairs of actor number and counter.
+  ``[1, 1]`` covers the first row, so the commit of "blue" removes that row.  If ``B``
+  had not seen "red", both rows would stay, as siblings.
+* ``stage``: 0, unless the row came in a large delta that is not merged yet
+  (``storage/api.py``).
+* ``hash``: a checksum of dot, value and expiry, which reads compare.
+* ``expires``: the end of the TTL in microseconds; 0: never.
+* ``key_hash``: a checksum of the key.
+
+Invariant: the primary key of a row is its dot.  So the versions of an actor are stored
+next to each other, in the order of their counters: deltas are read sequentially, and
+appending does not split pages.  The bits allow a million actors, and three months of a
+million writes a second in one process.
 
 A store numbers actors from 1 in the order in which it first sees them.  A number is
 never reused, not even after the last version of its actor is gone.
@@ -84,7 +115,7 @@ class ActorNumbers:
         self.refresh()
 
     def offer(self, prefetched: Prefetched) -> None:
-        """Let ``unpack`` use these large values, in place of those offered before."""
+        """Let ``unpack`` use these prefetched large values, and forget earlier ones."""
         self._prefetched = prefetched
 
     def refresh(self) -> None:
@@ -134,7 +165,9 @@ class ActorNumbers:
         return self._last_stored < self._last_assigned
 
     def store_new(self) -> None:
-        """Insert newly numbered actors in this transaction, also after a rollback."""
+        """
+        Insert the actors that the table lacks, also those of a rolled-back transaction.
+        """
         new = range(self._last_stored + 1, self._last_assigned + 1)
         if new:
             self._connection.executemany(

@@ -1,9 +1,10 @@
 """
-The index of the hashes and pages whose fields have TTLs, by when they need a write.
+An index that finds the hashes with expired fields, without a read of every hash.
 
-Such a value ends with its ``History.due``.  A value in pieces has that end outside its
-row, so it is indexed as ``UNKNOWN``.  Earlier releases keep the index up to date, and
-never add to it.
+A hash whose fields have TTLs, or a page of such a large hash, ends with its
+``History.due``: when it next needs a write.  The index is sorted by these last bytes.
+A value in pieces has them outside its row, so it is indexed as ``UNKNOWN``.  Earlier
+releases keep the index up to date, and never add to it.
 
 Rule: R63, TTLs of fields.
 """
@@ -71,7 +72,7 @@ def read_due(
     last: bytes,
 ) -> list[DueVersion]:
     """
-    Return a slice of the entries after one, up to those that are due at ``last``.
+    Return the next slice of entries after ``after`` that are due by ``last``.
 
     :param named: returns the dot that a row's number stands for.
     """

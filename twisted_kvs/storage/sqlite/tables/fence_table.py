@@ -1,7 +1,9 @@
 """
-Stores the ``Fence`` of a full join: the list of the sender's live versions.
+Stores the ``Fence`` of a full join: the list of all versions that the sender still has.
 
-The list is kept until all versions that the fence excludes are removed.
+A local version that the sender has seen and does not list was deleted or overwritten
+there (``storage/api.py``).  The store removes such versions in slices, and keeps the
+list until all are gone.  Otherwise a restart in between would show deleted keys again.
 
 Invariant: while a visible stage has a fence, its list is stored completely, so that a
 restarted process rebuilds the same fence.

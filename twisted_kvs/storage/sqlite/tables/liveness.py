@@ -1,5 +1,6 @@
 """
-The SQL that tells values from tombstones, emptied CRDTs and hidden values.
+The SQL that tells live rows from dead ones: tombstones, emptied CRDTs, and the expired
+values that ``hiding.py`` has hidden.
 
 The index of keys begins with ``IS_DEAD``, so that a list of keys need not pass over the
 deleted ones.  Each query by key must repeat it exactly, or SQLite ignores the index.

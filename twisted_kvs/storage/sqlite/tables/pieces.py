@@ -1,17 +1,34 @@
 """
-Out-of-line storage: a large value is stored in pieces, apart from its row.
+Keeps the write of a large value from delaying the writes of all other clients.
 
-SQLite writes a row as a whole, even to change one column, and all commits wait for
-that.  Pieces can be written one at a time between commits, before their version exists.
-The commit of the version then writes only a row, whose column ``value`` holds an
-integer that refers to the pieces: ``number of the value << 27 | is a CRDT << 26 |
-has fields with TTLs << 25 | length``.
+A client overwrites ``k`` with up to 16 MiB.  If the value were in its row, one commit
+would write and sync all of it, and every small ``SET`` would wait behind that commit.
+It would happen again when compaction changes another column, because SQLite writes a
+row as a whole.  A second thread does not help: SQLite has one writer at a time.
+
+So a value above 2 MiB is stored in the table ``piece``, 1 MiB at a time, before its
+version exists.  Other commits run between the pieces::
+
+    preload    writes piece after piece; the value is in "loose"    GET k: old value
+    commit     writes a row that refers to the pieces               GET k: new value
+    later      the pieces of the old value, now loose, are deleted
+
+That commit adds less than 0.1 MiB to the write-ahead log.  If it never comes, as after
+a crash, ``k`` keeps its old value, and the new pieces are deleted.
+
+The column ``value`` of such a row holds an integer, the reference: ``number of the
+value << 27 | is a CRDT << 26 | has fields with TTLs << 25 | length``.
 
 Invariant: each reference that has pieces is either in one row of ``version``, or in the
 table ``loose``.  After a restart all values in ``loose`` are garbage.
 
-The tables are created with the first large value.  A large value that a release before
-0.4.0 has stored stays in its row.
+``replication/pushes/large_values.py`` starts ``preload`` through the store.
+``CommitWriter`` calls ``attach`` in the commit, which writes the pieces itself if they
+were not preloaded.  The tables are created with the first large value.  A large value
+that a release before 0.4.0 has stored stays in its row.
+
+See ``test_commit_is_short`` and ``test_never_committed`` in
+``tests/storage/sqlite/test_pieces.py``, and ``docs/internals/architecture.md``.
 """
 
 from __future__ import annotations
@@ -262,7 +279,7 @@ class PieceWriter:
         self._deletable = self._garbage
 
     def delete_all_garbage_soon(self) -> None:
-        """Have all garbage deleted, until the next large value is written."""
+        """Keep no spare garbage from now on, until the next large value is written."""
         self._spare_bytes = 0
 
     def sweep(self) -> None:

@@ -6,10 +6,11 @@ and keeps the old pages in memory until its statement ends.  So one ``DELETE`` o
 rows would write 2 GB and take as much memory.  The node would be killed, or its peers
 would take its disk for stalled.  The commit cannot be split, because ``DEL`` is atomic.
 
-So a commit only notes the dots of such rows in the table ``replaced``.  The rows stay
-in ``version``, where no query finds them any more.  Later transactions erase them,
-about 2 MiB each.  This holds for whatever removes a row: a write, eviction, compaction,
-the fold of a delta, or the flush of a log that an earlier process has left.
+So a commit only notes the primary keys (dots) of such rows in the table ``replaced``.
+The rows stay in ``version``, where no query finds them any more.  Later transactions
+erase them, about 2 MiB each.  ``CommitWriter`` removes all rows in this way: for a
+write, eviction, compaction, the merge of a delta, or the flush of a log that an earlier
+process has left.
 
 Invariant: a row whose dot is in ``replaced`` is not stored.  Each query of ``version``
 has the condition ``NOT_REPLACED``, unless such a row cannot change its result.
@@ -58,7 +59,7 @@ class ReplacedRows:
         self.look()
 
     def look(self) -> None:
-        """Find out whether rows wait; call it after each transaction."""
+        """Find out whether rows wait to be erased; call it after each transaction."""
         self._any = bool(self._execute("SELECT 1 FROM replaced LIMIT 1").fetchall())
 
     def hold(self) -> None:
@@ -73,7 +74,10 @@ class ReplacedRows:
         return self._any and not self._are_held
 
     def remove(self, dots: Sequence[int]) -> None:
-        """Remove the rows of these dots: erase the short ones, and note the others."""
+        """
+        Remove the rows of these dots: erase short ones now, and note long ones for
+        later.
+        """
         if not dots:
             return
         listed = _json(dots)

@@ -1,16 +1,30 @@
 """
-A filter for the keys whose value may have a tombstone or a hidden value as a sibling.
+Keeps a listing that jumps over tombstones from showing a deleted key.
 
-A listing that jumps over the tombstones must still find such siblings.  A search
-for each key would read a page of the index for each key, once there are many
-tombstones.  So it searches only for the keys that are marked in the filter: a fixed
-table in memory, indexed by the hash of the key.
+In a partition, one node sets ``b``, and another deletes it later.  After the heal the
+store has both rows as siblings.  The tombstone wins, so ``GET b`` finds nothing.  But a
+listing that has met 16 deleted keys goes on in the live rows alone::
 
-A row is dead if it is a tombstone, an emptied CRDT or a hidden value, and otherwise
-live (``liveness.py``).
+    live rows       b = value            the listing would show b
+    dead rows   a   b   c   d   e        tombstones, which it jumps over
+
+A row is dead if it is a tombstone, an emptied CRDT or an expired value that
+``hiding.py`` has hidden, and otherwise live (``liveness.py``).
+
+The listing could search the dead rows for each key that it shows.  But once there are
+many tombstones, each search reads another page of the index, and few keys have
+siblings.  So it searches only for the keys that are marked in a filter: a fixed table
+in memory, indexed by the hash of the key.  Here ``b`` is marked, so the listing finds
+its tombstone and leaves it out.
 
 Invariant: each key with both a live and a dead row is marked, before a commit stores
-the second of them.  A wrong mark costs only the search.
+the second of them.  A wrong mark costs only the search.  Keys share marks, so none can
+be removed; ``renew`` builds a new table instead.
+
+``CommitWriter`` calls ``mark`` for each commit that may leave siblings, and the query
+``from_key`` in ``queries/lookups.py`` tests the marks.
+``test_sibling_between_slices`` in ``tests/storage/sqlite/test_hiding.py`` plays the
+case during a renewal.  Listings: ``docs/internals/protocol/requests.md``.
 
 Rule: R24, lists.
 """
@@ -34,6 +48,9 @@ DEAD_ROWS_MAX = 250_000
 SLICE_ROWS = 2000
 """How many dead rows one slice of that work examines; commits wait for it."""
 SKIPPED_CALLS = 2000
+"""
+After a count has found too many dead rows, so many calls of ``renew`` skip the count.
+"""
 IS_MARKED = f"substr(?2, key_hash % {BUCKETS} + 1, 1) = x'01'"
 """The SQL condition for a marked row; its parameter is ``SiblingFilter.table``."""
 _HAS_LIVE = select_stored("1", f"{IS_LIVE} AND key = own.key")

@@ -1,13 +1,26 @@
 """
-Keeps retired actors out of what each commit writes: the pasts, and the state record.
+Keeps commits small in a cluster whose nodes have restarted thousands of times.
 
-In pasts and VV, one marker entry stands for a generation of retired actors.  The two
-vectors of majority keys cover no generation, since they leave out other writes.  So a
-row of ``meta`` has a checkpoint of these two, and the record lists only the entries
-that have risen since.
+Each process that writes is a new actor, with an entry of its own in version vectors.
+No entry may ever be dropped, or that actor's writes would count as new.  After 2,000
+restarts, each commit would store 2,000 entries in the past of its version (the writes
+that it comes after), and again in the replica's state record.
+
+Actors that write no more are retired, and their set, a generation, is stored once in
+the table ``meta``.  A stored vector then has one marker in place of that generation.
+
+A marker is not enough for the two vectors of majority keys.  They leave out the writes
+of other keys, so they cover no generation.  So ``meta`` has a checkpoint of these two,
+and the record lists only the entries that have risen since.  With 2,000 retired actors,
+record and past then take less than 1,000 bytes together.
 
 Invariant: a marker is written only after the commit that has stored its generation.  So
 no rollback leaves a marker that cannot be read.
+
+``columns.py`` calls ``pack`` and ``unpack`` for pasts.  ``schema.py`` calls
+``pack_state`` and ``unpack_state`` for the record.  The example is
+``test_small_commit`` in ``tests/storage/sqlite/test_vectors.py``.  Details:
+``docs/internals/protocol/compaction.md``.
 
 Rules: R20, retired actors; R53, majority keys.
 """
@@ -47,7 +60,11 @@ class StoredVectors:
         self._must_reload = True
 
     def prepare(self) -> None:
-        """Learn what is committed; call it before each transaction that packs."""
+        """
+        Read the committed generations and checkpoint, if they may have changed.
+
+        Call it before each transaction that packs vectors.
+        """
         if self._must_reload:
             self._pack_retired = self._read(self._pack_retired)
             self._checkpoint = self._last = _read_checkpoint(self._connection)
