@@ -40,17 +40,16 @@ class Accepted(Struct):
     """The replies of the request's steps."""
     list_reads: dict[str, ListRead] | None = None
     makes_ids: bool = False
-    """Whether its commands have made an id, which this node must never make again
-    (R48)."""
+    """Whether its commands have made an id, which this node must never make again."""
     makes_entry_ids: bool = False
     """Whether its ``XADD`` has chosen an id that no other entry may have."""
     serves_other_sites: bool = False
-    """Whether its commands have unblocked a client at another site (R44)."""
+    """Whether its commands have unblocked a client at another site."""
 
     def record_list_reads(self, reads: RequestReads | None) -> None:
         """
         Keep the records of the request's list reads for its result, and undo them if
-        the request fails (R49).
+        the request fails.
         """
         if reads is None or not reads.made:
             return

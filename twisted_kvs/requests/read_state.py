@@ -17,7 +17,7 @@ class ReadState(enum.Enum):
     """The committed writes.  Nearly all reads show this state."""
     APPLIED = enum.auto()
     """Also the writes that wait for their commit.  A read needs them if it follows an
-    early answer (R55)."""
+    early answer."""
     UNCHANGED = enum.auto()
     """The keys that have no uncommitted write, so that both other states agree.  A read
     of any other key raises ``RunLater``."""

@@ -84,7 +84,7 @@ class SessionPast:
         return join(durable.expand(self.payload).vector, durable.vv)
 
     def without_lost(self, vector: VersionVector) -> VersionVector:
-        """Leave out the writes that the cluster has given up (R28)."""
+        """Leave out the writes that the cluster has given up."""
         return below(vector, self._replica.durable.cuts)
 
     async def settle(self) -> None:

@@ -1,6 +1,6 @@
 """
 Causal payloads and feed checkpoints as clients get them: signed, and with retired
-actors abbreviated by a marker (R20).
+actors abbreviated by a marker.
 
 Rule: R20, retired actors.
 """

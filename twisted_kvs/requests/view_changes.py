@@ -134,7 +134,7 @@ class ViewRequests:
 
     async def admit(self, name: Name) -> None:
         """
-        Add a node at its own request, and send the view to it and the members (R37).
+        Add a node at its own request, and send the view to it and the members.
 
         Only the new node is probed, not the members.  A joining node repeats its
         request every second, which must not change which members are believed alive.

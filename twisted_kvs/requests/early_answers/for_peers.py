@@ -39,7 +39,7 @@ class AcknowledgedWrites:
     async def cover_in_pull(self, make_answer: Callable[[], PullAnswer]) -> PullAnswer:
         """
         Commit the acknowledged writes, and only then make the answer: its delta has
-        only durable writes, and the asker may need every acknowledged one (R25).
+        only durable writes, and the asker may need every acknowledged one.
         """
         if early_vv := self.early_answers.logged_vv:
             await self.committer.commit_within(self.runtime.settings.push_ack_s)

@@ -1,5 +1,5 @@
 """
-What early answers change for a write request at the node that executes it (R55).
+What early answers change for a write request at the node that executes it.
 
 Say that the primary answers ``INCR n`` with 5 before its commit, and then fails.  If
 its successor ran the client's next ``INCR n`` without that write, it would answer 5

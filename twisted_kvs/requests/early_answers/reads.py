@@ -1,5 +1,5 @@
 """
-Routed reads at a replica that has answered writes before their commit (R55).
+Routed reads at a replica that has answered writes before their commit.
 
 A primary answers ``SET a 1`` early, and then gets an HTTP GET of ``a``.  The durable
 state would show the old value, and the applied state a write that may yet be lost.  So
@@ -67,7 +67,7 @@ class EarlyReads:
         return await self._query_early(request) or await self._read_committed(request)
 
     async def _query_early(self, request: KeyRequest) -> Result | None:
-        """Run steps without waiting for a commit; None if they must wait (R55)."""
+        """Run steps without waiting for a commit; None if they must wait."""
         early, options = self._early_answers, request.options
         if not (options.accepts_early or options.steps):
             return None

@@ -1,5 +1,5 @@
 """
-Keeps all that a node sends for its Redis clients after their unsettled writes (R55).
+Keeps all that a node sends for its Redis clients after their unsettled writes.
 
 A client gets an early answer to ``SET a 1``, and sends ``KEYS *``.  The causal payload
 does not name the write, so the listing could lack ``a``.  Each request and message
@@ -145,7 +145,7 @@ class Settler:
         self, seen: Seen, send: Callable[[], Awaitable[Result]]
     ) -> None:
         """
-        Let ``send`` remove the receipts of pops, which may be unsettled (R43).
+        Let ``send`` remove the receipts of pops, which may be unsettled.
 
         It is called a second time if the replica has lacked these writes.
         """
@@ -168,7 +168,7 @@ class Settler:
         receiver: Name,
     ) -> Publish:
         """
-        Return a batch of pub/sub messages that follows ``past`` and ``seen`` (R36).
+        Return a batch of pub/sub messages that follows ``past`` and ``seen``.
 
         :param make_batch: returns the batch with a given causal payload.
         """

@@ -1,5 +1,5 @@
 """
-Chooses the state that a shortcut shows, so that it agrees with early answers (R55).
+Chooses the state that a shortcut shows, so that it agrees with early answers.
 
 A primary answers ``SET a 1`` before its commit.  The client then sends ``GET a``, and
 the durable state would show the old value.  So the GET shows the applied state, and its
@@ -69,7 +69,7 @@ class EarlyShortcuts:
         return self._state_after(options.unsettled, options.placement.site)
 
     def state_for_peer(self, read: DirectRead) -> ReadState | Declined:
-        """Return the state for a direct read (R54)."""
+        """Return the state for a direct read."""
         if read.early is None:  # Its clients accept no early answers.
             return DECLINED if self._pending else DURABLE
         seen = read.early and self._expanded(read.early)
@@ -113,7 +113,7 @@ class EarlyShortcuts:
 
     def _expanded(self, vector: VersionVector) -> VersionVector:
         """
-        Expand the markers of retired actors (R20): direct reads and their answers skip
+        Expand the markers of retired actors: direct reads and their answers skip
         ``Messenger.read``.
         """
         return self._replica.durable.retired.unpack(vector)

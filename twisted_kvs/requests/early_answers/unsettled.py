@@ -1,5 +1,5 @@
 """
-The clients' side of early answers (R55).
+The clients' side of early answers.
 
 The writes that an early answer shows may be lost, so they enter no causal payload.  The
 clients' node keeps them as *unsettled writes*, and names them in each request.  A

@@ -1,11 +1,10 @@
 """
-Derives Redis keyspace notifications (set, del, expired and so on) from the change feed
-(R36).
+Derives Redis keyspace notifications (set, del, expired and so on) from the change feed.
 
-The feed (R26) shows only the current state of a key.  So while there are readers, a
+The feed shows only the current state of a key.  So while there are readers, a
 replica also remembers what its last commits have changed.  Expiries are not writes:
 they come from the store's index of expiry times.  The expiry of hash fields is
-reported with the write that drops them (R63).
+reported with the write that drops them.
 
 Invariant: a reader's checkpoint and its ``ExpiryCursor`` say what it has received.
 Both only move forward, so no event is sent twice, whichever replica is
@@ -138,7 +137,7 @@ def _describe(
 
 
 def _is_same_write(one: Version, other: Version) -> bool:
-    """Return whether two versions are the same write, apart from the TTL (R31, R32)."""
+    """Return whether two versions are the same write, apart from the TTL."""
     if other.ts - one.ts not in (0, 1):  # See ``shown_among``.
         return False
     if one.value == other.value or one.value is None or other.value is None:

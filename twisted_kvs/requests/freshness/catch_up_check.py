@@ -1,5 +1,5 @@
 """
-Holds back Redis requests at a node that has not caught up (R15).
+Holds back Redis requests at a node that has not caught up.
 
 A replica starts with an empty disk, and gets ``GET a`` before the data of its peers.
 It would reply that the key is absent.  So the request is postponed, and routed again.
@@ -31,8 +31,7 @@ class CatchUpCheck:
         Check that a request may run on this store, which may not have caught up.
 
         A node that has not caught up marks its HTTP answers as stale.  A Redis reply
-        cannot carry such a mark, so its client would believe that a key is absent
-        (R15).
+        cannot carry such a mark, so its client would believe that a key is absent.
 
         :raises Postponed: if a Redis request would use data that this node lacks and
             can still get.  Any forwarded request may come from a Redis client.

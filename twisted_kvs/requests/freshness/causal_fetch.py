@@ -1,11 +1,11 @@
 """
 Causal consistency: before a node answers, it fetches the missing writes that the
-client's payload names (R14).
+client's payload names.
 
 This node pulls them from the nodes that made them, and after ``causal_read_spread_s``
 from all other live replicas in parallel.  Requests share pulls.  If the payload
 abbreviates retired actors by a marker that this node does not know, the node first
-gossips with those peers, because pulls bring no retired actors (R20).
+gossips with those peers, because pulls bring no retired actors.
 
 If no node has a write, this node remembers that for ``lost_dots_s``, so that a lost
 write delays only the first read (hole H12).
@@ -90,7 +90,7 @@ class CausalFetch:
     async def for_write(self, key: str, vector: VersionVector, deadline: float) -> None:
         """
         Wait briefly for the writes of ``vector`` that this node lacks, to learn whether
-        a PUT creates ``key`` or replaces its value (R3).
+        a PUT creates ``key`` or replaces its value.
         """
         settings, replica = self.runtime.settings, self.replica
         left_s = deadline - settings.answer_reserve_s - self.runtime.now()
@@ -191,7 +191,7 @@ class _Fetch:
         self._asked: set[Name] = set()
         self._distant: list[Name] = []
         """The distant nodes that made missing writes.  They are asked last, because a
-        near replica has probably shown the writes to the client (R39)."""
+        near replica has probably shown the writes to the client."""
         self._pending_count = 0
         """How many pulls and pauses before a retry are under way."""
         self._busy: set[Name] = set()

@@ -1,5 +1,5 @@
 """
-Keys that only the side with most members serves (R53).
+Keys that only the side with most members serves.
 
 Rule: R53, majority keys.
 """

@@ -1,5 +1,5 @@
 """
-The rounds in which the primary collects the votes of a majority (R53).
+The rounds in which the primary collects the votes of a majority.
 
 A round first asks the replicas, which vote when they have the primary's writes of
 majority keys.  If that gives no majority, the other members only record that these

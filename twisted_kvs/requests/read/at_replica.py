@@ -1,6 +1,6 @@
 """
 Answers a routed read at this replica, for its own client or for a node that has
-forwarded the read (R14).
+forwarded the read.
 
 The read first waits for all writes that it must see: those within its staleness bound,
 and those of its payload.  ``local/durable_reads.py`` then reads the store.
@@ -64,7 +64,7 @@ class ReplicaReads:
         return self._staleness_bound.with_staleness(result, since)
 
     async def _read_here(self, request: KeyRequest) -> Result:
-        """Answer a read here, after waiting for the writes of its payload (R14)."""
+        """Answer a read here, after waiting for the writes of its payload."""
         if request.waits:
             request = self._sick_disks.with_shown_writes(request)
             if result := await self._sick_disks.read_during_commit(request):

@@ -1,5 +1,5 @@
 """
-What a replica does if it lacks writes that a read's payload names (R14).
+What a replica does if it lacks writes that a read's payload names.
 
 It pulls them.  If they do not arrive in time, it passes the read to a replica that has
 them.  If that fails, too, it answers the read itself, and the answer is stale.
@@ -74,7 +74,7 @@ class MissingWrites:
         connection loses large messages.
         """
         if request.is_barrier and not self._committer.falls_behind:
-            return None  # A barrier asks whether this very node has the writes (R39).
+            return None  # A barrier asks whether this very node has the writes.
         targets = [
             name
             for name in self._forwarder.targets()

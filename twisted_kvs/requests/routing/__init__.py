@@ -1,5 +1,5 @@
 """
-Sends requests to other nodes: to any replica (R13), or to the primary (R23).
+Sends requests to other nodes: to any replica, or to the primary.
 
 Rules: R13, proxy; R23, the primary.
 """

@@ -1,6 +1,6 @@
 """
 Hedged reads: sends a read to one replica, and also to the next one if the first fails
-or is slow (R13).
+or is slow.
 
 After Dean and Barroso, "The tail at scale", 2013.
 

@@ -38,7 +38,7 @@ class DirectGets:
         self, primary: Name, key: str, done: Callable[[bytes | Declined | None], None]
     ) -> None:
         """
-        Ask the primary for a key's value with a direct read (R54).
+        Ask the primary for a key's value with a direct read.
 
         :param done: gets the stored value; None if the key has none, and ``DECLINED``
             if the GET must be routed.

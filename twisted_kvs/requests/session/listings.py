@@ -27,7 +27,7 @@ class SessionListings:
     _step_routes: StepRoutes
 
     async def page(self, selection: Selection, routing: Routing) -> Listed:
-        """Return a page of a listing that includes all writes seen by clients (R24)."""
+        """Return a page of a listing that includes all writes seen by clients."""
         options = RequestOptions(
             max_staleness_s=0.0 if routing.recent else None,
             read=ReadOptions(selection=selection),

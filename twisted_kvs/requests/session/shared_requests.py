@@ -1,5 +1,5 @@
 """
-Lets the commands of different Redis clients share a request (R59).
+Lets the commands of different Redis clients share a request.
 
 A request costs about twice as much as a small write in it.  So what the clients send in
 one turn of the reactor is collected, and becomes one request.  The clients do not wait

@@ -2,7 +2,7 @@
 Sends the steps of a node's Redis clients.
 
 A step is a command or transaction that a replica runs atomically.  The commands of one
-turn of the reactor share a request if they write, or go to another node (R59).
+turn of the reactor share a request if they write, or go to another node.
 
 Rules: R49, late elements; R54, direct reads; R59, shared requests.
 """
@@ -156,7 +156,7 @@ class SessionSteps:
 
 
 def _is_simple(plan: StepPlan) -> bool:
-    """Whether a step reads one key, and leaves no record of that (R49)."""
+    """Whether a step reads one key, and leaves no record of that."""
     if len(plan.keys) != 1 or plan.uses_indexes():
         return False
     # Exclude GET: it gets here only if its direct read was declined, or if it shares
