@@ -30,11 +30,13 @@ class Accepted(Struct):
     request: KeyRequest
     result: Deferred[Result]
     digest: bytes
-    """Tells the request from another one with the same id; see ``digest_of``."""
+    """
+    Distinguishes the request from another one with the same id; see ``digest_of``.
+    """
     is_link: bool
-    """Whether it has ``LinkOptions``: a link or a restore has made it."""
+    """Whether the request has ``LinkOptions``: a link or a restore has made it."""
     has_lists: bool
-    """``KeyRequest.has_lists``, which looks at each value."""
+    """A copy of ``KeyRequest.has_lists``, which would look at each value again."""
     values: list[NewValue] = []
     replies: list[bytes] = []
     """The replies of the request's steps."""
@@ -50,6 +52,9 @@ class Accepted(Struct):
         """
         Keep the records of the request's list reads for its result, and undo them if
         the request fails.
+
+        A record says which elements a client has seen, so that a later ``LTRIM`` spares
+        the others.  A trim that has failed must not use up the record.
         """
         if reads is None or not reads.made:
             return

@@ -1,5 +1,7 @@
 """
-The answers of the door to a read: the state that it may show, or that it is declined.
+The answers of ``Door`` to a read: the state that the read may show, or ``DECLINED``.
+
+The states differ only with early answers, when the primary replies before its commit.
 
 Rule: R55, early answers.
 """

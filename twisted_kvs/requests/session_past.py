@@ -1,7 +1,30 @@
 """
-The causal payload that a node keeps for its Redis clients, which send none.
+Keeps Redis clients from reading an older value than one that they have seen.
 
-Rule: R28, lost writes.
+An HTTP client sends a causal payload, which names the writes that it has seen.  A Redis
+client sends none.  Say that the primary, node 0, has run ``SET k new``, and the write
+has not reached the replica node 2.  A client of node 2 sends::
+
+    GET k       node 2 asks the primary       "new"
+    READONLY
+    GET k       node 2 reads its own store    "old", if it remembered nothing
+
+So the node keeps the payload for its clients, in ``SessionPast.payload``.  The first
+answer adds the write to it.  The second ``GET`` then finds that the store lacks a write
+of the payload.  Node 2 fetches that write, and answers "new".
+
+A payload for each connection would not be enough: an application with a pool writes on
+one connection, and reads on another.  So all Redis clients of a node share one payload.
+
+The parts in ``session/`` send ``payload`` with each request, and pass the result to
+``learn_result`` or ``learn_direct``.  ``Door`` calls ``advance`` before it lets a
+``GET`` read the store without a request.
+
+The example is ``test_session`` in ``tests/resp/test_direct_reads.py``.  For pools, see
+``test_pools`` in ``tests/resp/test_sessions.py``.
+``docs/internals/protocol/requests.md`` says how a read waits for its payload.
+
+Rules: R14, read; R28, lost writes.
 """
 
 from __future__ import annotations
@@ -21,7 +44,13 @@ from .read_state import DECLINED, Declined
 
 
 class SessionPast:
-    """All writes that the Redis clients of this node have seen or made."""
+    """
+    All writes that the Redis clients of this node have seen or made.
+
+    At a proxy of a new cluster, ``payload.vector`` is ``{}``.  After two ``INCR n`` it
+    is ``{"10.0.0.9:8080#99a773828230c089": 2}``: the first two writes of the primary's
+    process.  The primary must have these writes before it answers the next read.
+    """
 
     def __init__(self, replica: Replica, settler: Settler) -> None:
         self._replica, self._settler = replica, settler
@@ -84,11 +113,14 @@ class SessionPast:
         return join(durable.expand(self.payload).vector, durable.vv)
 
     def without_lost(self, vector: VersionVector) -> VersionVector:
-        """Leave out the writes that the cluster has given up."""
+        """Return a vector without the writes that the cluster has declared lost."""
         return below(vector, self._replica.durable.cuts)
 
     async def settle(self) -> None:
-        """Wait until ``payload`` covers all writes that clients have seen."""
+        """
+        Wait until the writes that clients saw in early answers are committed, so that
+        ``payload`` covers all writes that clients have seen.
+        """
         await self._settler.settle_all()
 
     def settle_within(self, limit_s: float) -> Deferred[bool]:

@@ -1,6 +1,9 @@
 """
-Causal payloads and feed checkpoints as clients get them: signed, and with retired
-actors abbreviated by a marker.
+Converts causal payloads and feed checkpoints to the signed tokens that clients get.
+
+A version vector has an entry for each actor, a process that has written, so it grows
+with each restart.  In a token, one marker replaces the entries of the retired actors,
+which write no more.
 
 Rule: R20, retired actors.
 """

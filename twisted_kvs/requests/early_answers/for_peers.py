@@ -32,7 +32,7 @@ class AcknowledgedWrites:
     early_answers: EarlyAnswers
 
     def cover_in_hello(self, answer: HelloAnswer) -> HelloAnswer:
-        """Add the acknowledged writes that are not durable yet to an answer."""
+        """Add a vector of the acknowledged, uncommitted writes to a gossip answer."""
         early_vv = self.early_answers.logged_vv
         return replace(answer, early=early_vv) if early_vv else answer
 

@@ -1,5 +1,5 @@
 """
-What early answers change for a write request at the node that executes it.
+Answers write requests before their commit (early answers), if that is safe.
 
 Say that the primary answers ``INCR n`` with 5 before its commit, and then fails.  If
 its successor ran the client's next ``INCR n`` without that write, it would answer 5
@@ -60,7 +60,10 @@ class EarlyWriteAnswers:
         )
 
     def before_write(self, accepted: Accepted) -> None:
-        """Free the space of replaced rows: the client may use it before the commit."""
+        """
+        Count the rows that a write replaces as free for ``maxmemory``: after an early
+        answer, the client may need that space before the commit.
+        """
         if accepted.request.options.early is not None:
             self._evictor.count_freed_rows(accepted.values)
 
@@ -72,8 +75,8 @@ class EarlyWriteAnswers:
         self, batch: list[Accepted], records: list[Executed], *, fresh: bool
     ) -> bool:
         """
-        Answer the requests of a minted batch now; return False if they must wait for
-        the commit.
+        Answer the requests of a batch whose versions are in memory; return False if
+        they must wait for the commit.
         """
         # The first request decides: a request with commands shares no batch.
         first = batch[0]
@@ -105,7 +108,10 @@ class EarlyWriteAnswers:
 
 
 def _needs_commit(accepted: Accepted) -> bool:
-    """Whether a request's commands rule out an early answer."""
+    """
+    Whether a request's commands rule out an early answer: they have made an id that
+    must never be made again, or have unblocked a client at another site.
+    """
     return accepted.makes_ids or accepted.serves_other_sites
 
 

@@ -1,5 +1,5 @@
 """
-Routed reads at a replica that has answered writes before their commit.
+Keeps a routed read from missing a write that was answered before its commit.
 
 A primary answers ``SET a 1`` early, and then gets an HTTP GET of ``a``.  The durable
 state would show the old value, and the applied state a write that may yet be lost.  So
@@ -36,7 +36,7 @@ from twisted_kvs.storage.committer import Committer
 
 @define(eq=False, repr=False, slots=False)
 class EarlyReads:
-    """Answers the routed reads that early answers concern."""
+    """Answers routed reads that accept early answers, or arrive after one was given."""
 
     _runtime: Runtime
     _replica: Replica
@@ -59,7 +59,7 @@ class EarlyReads:
         return await self._early_answers.fetch(request)
 
     def concern(self, request: KeyRequest) -> bool:
-        """Whether a read must use ``read``, and not simply the durable state."""
+        """Whether a request must go through ``read``, because of early answers."""
         return request.options.accepts_early or bool(self._early_answers.pending)
 
     async def read(self, request: KeyRequest) -> Result:

@@ -1,13 +1,30 @@
 """
-Keeps all that a node sends for its Redis clients after their unsettled writes.
+Lets a Redis client read its own write, even if the primary has not committed it yet.
 
-A client gets an early answer to ``SET a 1``, and sends ``KEYS *``.  The causal payload
-does not name the write, so the listing could lack ``a``.  Each request and message
-therefore does one of two things.  It names the unsettled writes, which only the primary
-of this site has.  Or it waits until they are settled, and then its payload covers them.
+With ``KVS_REDIS_COMMIT_MS`` the primary gives early answers: it replies before its
+commit, and sends the write to its peers only afterwards.  Until then the write is
+unsettled (``unsettled.py``), and no causal payload names it.  A client of the replica
+node 2 has sent ``READONLY``::
 
-``Settler`` chooses between the two.  Its callers hand ``Seen`` and ``Terms`` back to
-it, and read none of their fields.
+    SET k new    goes to the primary, which answers early: OK
+    GET k        runs at node 2, which knows of no missing write: "old"
+
+So node 2 first settles the write: it asks the primary to commit it and to wait for a
+second copy.  The payload of the ``GET`` then names the write, and the answer is "new".
+
+To settle before every request would bring back the wait for the disk that early answers
+save.  So a request for the primary of this site only names the unsettled writes, and
+that primary runs it on its uncommitted state.  Any other request settles them first:
+a ``READONLY`` read, a listing such as ``KEYS *``, or a command for another site.
+
+``Settler`` makes this choice.  ``StepRequests`` calls ``terms_for_steps`` and
+``prepare`` before a request, and ``learn`` with its result.  ``SessionSets`` and
+``PubSub`` have methods of their own.  Callers hand ``Seen`` and ``Terms`` back, and
+read none of their fields.  ``Node`` calls ``beat`` periodically, so that an idle
+client, such as the holder of a lock, is disconnected if its write is lost.
+
+The example is ``test_readonly`` in ``tests/resp/test_early_answers.py``.  All cases:
+``docs/internals/protocol/early-answers.md``.
 
 Rules: R36, pub/sub and keyspace notifications; R39, sites; R43, pops;
 R55, early answers.
@@ -48,10 +65,15 @@ class Seen(Struct, frozen=True, gc=False):
 
 
 class Terms(Seen, frozen=True, gc=False):
-    """How one request follows the writes that were unsettled when it was made."""
+    """
+    Says whether one request names the unsettled writes, or waits until they settle.
+    """
 
     accepts_early: bool
-    """If so, the request names them.  If not, they are settled before it is sent."""
+    """
+    Whether the request accepts an early answer.  If so, it names the unsettled writes.
+    If not, they are settled before it is sent.
+    """
 
     def add_to(self, options: RequestOptions) -> RequestOptions:
         """Return the options for a request on these terms."""
@@ -81,7 +103,7 @@ class Settler:
         self._at_last_beat, self._idle_check = self._unsettled.vector, succeed(True)
 
     def seen(self) -> Seen:
-        """Return what a message that is sent later has to follow."""
+        """Return the present unsettled writes, for a message that is sent later."""
         return Seen(self._unsettled.vector, self._unsettled.losses)
 
     # Requests.
@@ -108,7 +130,7 @@ class Settler:
         return Terms(unsettled.vector, unsettled.losses, accepts_early)
 
     async def prepare(self, terms: Terms, payload: Payload) -> Payload:
-        """Settle what the terms of a request demand; return the payload to send."""
+        """Settle the writes if ``terms`` demand it; return the payload to send."""
         if terms.must_wait():
             return await self._settle_into(payload, terms.vector)
         return payload
@@ -145,15 +167,18 @@ class Settler:
         self, seen: Seen, send: Callable[[], Awaitable[Result]]
     ) -> None:
         """
-        Let ``send`` remove the receipts of pops, which may be unsettled.
+        Call ``send``, which confirms pops: it removes their receipts, the records that
+        a replica keeps until a reply is delivered.
 
-        It is called a second time if the replica has lacked these writes.
+        The receipts may be unsettled.  If the replica lacks them, settle them, and call
+        ``send`` again.
         """
         order, vector = self._primary_order, seen.vector
         # The primary that has answered early has the receipts, committed or not.
         is_same = not vector or order.first == order.of(self._sites.own).first
         if not (is_same and leq(vector, (await send()).payload.vector)):
-            # A replica that lacks the receipts must replace them all the same.
+            # Settle first, so that the removal replaces the receipts even at a replica
+            # that has not received them.
             await self.settle_all()
             await send()
 
@@ -168,7 +193,8 @@ class Settler:
         receiver: Name,
     ) -> Publish:
         """
-        Return a batch of pub/sub messages that follows ``past`` and ``seen``.
+        Return a batch of pub/sub messages whose subscribers will be able to read the
+        writes of ``past`` and ``seen``.
 
         :param make_batch: returns the batch with a given causal payload.
         """
@@ -183,7 +209,7 @@ class Settler:
         return make_batch(past)
 
     def learn_message(self, message: Publish | Served) -> None:
-        """Note the writes that a message follows; call it before a client gets it."""
+        """Note the unsettled writes that a message names, before a client gets it."""
         self._unsettled.add(message.early)
 
     # Settling.

@@ -113,7 +113,8 @@ class EarlyShortcuts:
 
     def _expanded(self, vector: VersionVector) -> VersionVector:
         """
-        Expand the markers of retired actors: direct reads and their answers skip
-        ``Messenger.read``.
+        Expand the markers that abbreviate retired actors in a vector.
+        ``Messenger.read`` does that for other messages, but direct reads and their
+        answers skip it.
         """
         return self._replica.durable.retired.unpack(vector)

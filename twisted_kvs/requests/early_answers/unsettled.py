@@ -1,11 +1,29 @@
 """
-The clients' side of early answers.
+Disconnects Redis clients if a failover has lost a write that they have seen.
 
-The writes that an early answer shows may be lost, so they enter no causal payload.  The
-clients' node keeps them as *unsettled writes*, and names them in each request.  A
-replica that lacks them refuses the request, and the node closes its Redis connections.
-To settle the writes is to wait until they are as safe as any acknowledged write;
-``settling.py`` does that.
+With ``KVS_REDIS_COMMIT_MS`` the primary gives early answers: it replies before it has
+committed a write or sent it to a peer.  A client of node 3 sends::
+
+    SET k new    the primary, node 0, answers OK, and is killed before its commit
+    GET k        the next primary has only "old"
+
+The client would silently read the value that it has just replaced.  The usual remedy is
+the causal payload, which names the writes that a client has seen.  But a power cut can
+destroy this write, and reads and compaction would wait for it in vain.
+
+So node 3 keeps such writes apart, as its unsettled writes, and names them in each
+request to the primary.  The next primary lacks the write, cannot pull it from node 0,
+and rejects the ``GET`` with ``WritesLost``.  Node 3 then forgets the writes, and closes
+all its Redis connections, as a crashed Redis server would.  A client that connects
+again reads "old", until node 0 returns with the write.  The connections of a node whose
+clients have not seen the write stay open.
+
+``Settler`` passes the result of each request to ``learn``.  It also settles the writes:
+it waits until they are as safe as any acknowledged write, and calls ``mark_settled``.
+``EarlyShortcuts`` calls ``add`` when a read has shown uncommitted writes.
+
+The example is ``test_failover`` in ``tests/resp/test_early_answers.py``.  All cases:
+``docs/internals/protocol/early-answers.md``.
 
 Rule: R55, early answers.
 """
@@ -27,7 +45,17 @@ from twisted_kvs.metrics import Metric, counter
 
 @dataclass(eq=False, repr=False)
 class UnsettledWrites:
-    """What this node's Redis clients have seen in early answers."""
+    """
+    The writes that this node's Redis clients have seen in early answers.
+
+    Say that the primary's process P has committed four writes, and answers a fifth one
+    early.  The client's node has::
+
+                         vector    causal payload of the Redis clients
+        before           {}        {P: 4}
+        after the OK     {P: 5}    {P: 4}
+        when settled     {}        {P: 5}
+    """
 
     _log = Logger()
 
@@ -86,7 +114,10 @@ class UnsettledWrites:
                 close()
 
     def mark_settled(self, seen: VersionVector) -> None:
-        """Note that writes are settled, and tell the listeners."""
+        """
+        Note that the writes of ``seen`` are settled, and tell the listeners.  If
+        clients have seen further writes meanwhile, ``vector`` stays as it is.
+        """
         if leq(self.vector, seen):
             self.vector = EMPTY
         for learn in self._on_settled:

@@ -1,14 +1,35 @@
 """
-Derives Redis keyspace notifications (set, del, expired and so on) from the change feed.
+Gives subscribers at any node the keyspace notifications (set, del, expired) of Redis.
 
-The feed shows only the current state of a key.  So while there are readers, a
-replica also remembers what its last commits have changed.  Expiries are not writes:
-they come from the store's index of expiry times.  The expiry of hash fields is
-reported with the write that drops them.
+Redis sends an event when it runs a command.  Here the command may have run at another
+node, and its write may arrive much later, after a partition.  So the events are derived
+from the change feed, which reports every changed key at any replica.
+
+But the feed shows only the current state of a key, and a subscriber expects more::
+
+    command         the feed shows       from that alone    expected
+    SET k 1         k = 1                set                set
+    EXPIRE k 100    k = 1, with a TTL    set, expire        expire
+    PERSIST k       k = 1                set                persist
+
+So while there are readers, a replica compares each key before and after a commit, and
+remembers the events.  For a write that it does not remember, it falls back on the
+state.
+
+An expiry is no write, so ``expired`` comes from the store's index of expiry times.  It
+is sent 0.25 s late: another node may have run ``EXPIRE k 100`` just before the end, and
+that write may still be on its way.  The expiry of hash fields is reported with the
+write that drops them.
+
+``Assembly`` calls ``KeyEvents.committed`` after each commit.  ``Watches`` calls
+``KeyEvents.read`` for each page (batch of changes) that the Redis port reads.
 
 Invariant: a reader's checkpoint and its ``ExpiryCursor`` say what it has received.
-Both only move forward, so no event is sent twice, whichever replica is
-asked.
+Both only move forward, so no event is sent twice, whichever replica is asked.
+
+The examples are ``test_commands`` and ``test_a_change_just_before_the_end``, in
+``tests/resp/test_notifications.py``.  See
+``docs/internals/protocol/redis-commands.md``.
 
 Rules: R26, feed; R31, renewals; R32, join; R36, pub/sub and keyspace notifications;
 R63, TTLs of fields.
@@ -55,7 +76,13 @@ in addition to its key."""
 
 
 class KeyChange(NamedTuple):
-    """What a write has done to its key, in terms of keyspace events."""
+    """
+    What a write has done to its key, in terms of keyspace events.
+
+    For the ``EXPIRE k 100`` of the example, ``names`` is ``("expire",)``, and
+    ``expires`` is the wall-clock time 100 s later, in microseconds.  ``dot`` is the id
+    of the write.
+    """
 
     dot: Dot
     key: str
@@ -80,7 +107,7 @@ def describe(dot: Dot, before: Antichain, after: Antichain, wall_us: int) -> Key
     if key.is_over(wall_us):
         if old.expires == key.expires:
             return change
-        # The last field has ended before the key's TTL, and nothing has reported that.
+        # The last field has expired before the key's TTL, and no event has said so.
         rest = KeyChange(dot, new.key) if new.is_over(wall_us) else change
         return rest._replace(names=("hexpired", "del", *rest.names), lapsed=0)
     if old.is_over(wall_us) and new.is_over(0):
@@ -113,7 +140,12 @@ def _expired_at(version: Version) -> int:
 def _describe(
     dot: Dot, old: Version | None, new: Version, after: Antichain, wall_us: int
 ) -> KeyChange:
-    """:param old: the winner before the write; ``new`` is that of ``after``."""
+    """
+    Return the events of a write, from the version that its key shows before and after.
+
+    :param old: the winner among the siblings before the write.
+    :param new: the winner among ``after``.
+    """
     if old and old.expires == new.expires and _is_same_write(old, new):
         return KeyChange(dot, new.key)
     old_value = None if old is None or old.is_over(wall_us) else old
@@ -203,7 +235,8 @@ class KeyEvents:
             change = describe(version.dot, before, after, wall_us)
             if not version.is_seal and version.ts < change.lapsed:
                 in_time = describe(version.dot, before, after, version.ts)
-                # An expired value is freed by a version with an earlier timestamp.
+                # The version that frees an expired value has an earlier timestamp, too.
+                # It is no late write, and must not be reported as an eviction.
                 if in_time.names != ("evicted",):
                     change = in_time._replace(late=change)
             changes.append(change)

@@ -53,7 +53,7 @@ def _has_just_stalled(runtime: Runtime) -> bool:
 def _depends_on_store(request: KeyRequest) -> bool:
     """
     Return whether a request's result depends on stored data: it lists keys, or has
-    Redis commands other than blind writes.
+    Redis commands other than blind writes, such as a plain ``SET``.
     """
     return request.operation is Operation.KEYS or any(
         Trait.BLIND not in traits_of(name)

@@ -1,14 +1,31 @@
 """
-Causal consistency: before a node answers, it fetches the missing writes that the
-client's payload names.
+Lets a client read its own writes at a replica that has missed them.
 
-This node pulls them from the nodes that made them, and after ``causal_read_spread_s``
-from all other live replicas in parallel.  Requests share pulls.  If the payload
-abbreviates retired actors by a marker that this node does not know, the node first
-gossips with those peers, because pulls bring no retired actors.
+Node 2 is cut off for a moment, and misses a write::
 
-If no node has a write, this node remembers that for ``lost_dots_s``, so that a lost
-write delays only the first read (hole H12).
+    PUT k = v at node 0    the answer's causal payload says "write 1 of node 0"
+    the partition heals
+    GET k at node 2        with that payload; the store of node 2 has no k
+
+Node 2 would answer that the key does not exist.  Gossip would bring the write, but it
+asks a random peer twice a second, and the request has less than one second.  So node 2
+pulls at once from node 0, which has made the write, and then answers "v".  If that has
+not helped within 0.1 s, it asks all other replicas in parallel.  Requests share pulls.
+
+The node cannot simply wait until it has the write: node 0 may have died with the only
+copy.  So a read waits for 0.5 s at most, and its answer is then marked as stale.  The
+client's payload still names the write, so each further read would wait again.  The node
+therefore remembers for 1.5 s (``lost_dots_s``) that no peer had the write, and answers
+such reads at once, as stale.
+
+``MissingWrites.fetch`` calls ``for_read`` if a read's payload names a missing write; so
+do the change feed and ``Voter``.  ``Prerequisites`` calls ``for_write`` before a PUT.
+Neither method reports a failure: the caller looks at the store again.
+
+The examples are ``test_a_read_fetches_what_its_payload_names`` in
+``tests/replication/test_cluster.py``, and
+``test_h12_lost_writes_flag_answers_and_cost_one_wait`` in
+``tests/protocol/test_reads.py``.  All cases: ``docs/internals/protocol/requests.md``.
 
 Rules: R3, write; R14, read; R20, retired actors; R39, sites.
 """
@@ -49,7 +66,11 @@ push has arrived, which usually takes less time than a pull."""
 @define(eq=False, repr=False, slots=False)
 class CausalFetch:
     """
-    Pulls missing writes for reads, and for PUTs, which choose between 201 and 200.
+    Pulls the missing writes that a request's causal payload names.
+
+    A read needs them for its answer.  A PUT needs them only to choose between 201
+    (created) and 200 (replaced).  An actor is a process that writes, and a dot is the
+    id of one write: its actor and a counter.
     """
 
     runtime: Runtime
@@ -116,6 +137,10 @@ class CausalFetch:
     def ask(self, peer: Name, missing: VersionVector) -> Deferred[bool]:
         """
         Ask a peer for the missing writes.
+
+        A payload may abbreviate a set of retired actors, which write no more, by a
+        marker.  If this node does not know the marker, it first gossips with the peer,
+        because a pull does not say which actors are retired.
 
         :returns: fires with True if asking this peer again is useless for now, and with
             False if the peer or this node was only busy.

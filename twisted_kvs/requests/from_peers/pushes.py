@@ -1,8 +1,11 @@
 """
-Answers the pushes of peers with regard to the rest of the node.
+Answers the pushes by which peers send their new writes.
 
-``PushReceiver`` applies a push.  Beyond that, compaction must keep pace with pushed
-writes, and a node whose clients are notified of writes declines speculative pushes.
+``PushReceiver`` applies a push.  This module adds what concerns the rest of the node.
+It lets compaction keep pace with the pushed writes.  And while clients get keyspace
+notifications here, it declines speculative pushes, which leave before their sender's
+commit has ended: a notified client could read the key at the sender, and miss the
+write.
 
 Rule: R8, eager push.
 """

@@ -1,4 +1,8 @@
-"""Shows a primary that is about to hand over that the disk of this node works."""
+"""
+Lets a primary whose disk stalls find out whether the disk of this node works.
+
+If all disks stall, a failover would gain nothing, so the primary stays.
+"""
 
 from __future__ import annotations
 

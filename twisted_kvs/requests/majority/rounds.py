@@ -1,9 +1,18 @@
 """
-The rounds in which the primary collects the votes of a majority.
+Collects the votes of most members, which the primary needs to serve a majority key.
+
+``keys.py`` shows why a write needs votes before it runs, and every request afterwards.
+``MajorityKeys`` calls ``Rounds.next`` for both.  One round serves all requests that
+wait.  A successful round also gives the primary a lease: for 2 s no other primary can
+get a majority.
 
 A round first asks the replicas, which vote when they have the primary's writes of
-majority keys.  If that gives no majority, the other members only record that these
-writes exist.
+majority keys.  If that gives no majority, it asks the other members as witnesses, which
+only record that these writes exist (``voter.py``).  Witnesses come second because the
+primary may die before it has sent its writes.  Their record would then stop the next
+primary until the old one returns.
+
+All cases: ``docs/internals/protocol/majority.md``.
 
 Rule: R53, majority keys.
 """

@@ -1,8 +1,9 @@
 """
-What a replica does if it lacks writes that a read's payload names.
+Handles a read whose causal payload names writes that this replica lacks.
 
-It pulls them.  If they do not arrive in time, it passes the read to a replica that has
-them.  If that fails, too, it answers the read itself, and the answer is stale.
+The replica pulls them (``freshness/causal_fetch.py`` has an example).  If they do not
+arrive in time, it passes the read to a replica that has them.  If that fails, too, it
+answers the read itself, and marks the answer as stale.
 
 Rules: R14, read; R39, sites.
 """
@@ -27,7 +28,7 @@ from twisted_kvs.storage.committer import Committer
 
 @define(eq=False, repr=False, slots=False)
 class MissingWrites:
-    """Brings a read together with the writes of its payload."""
+    """Fetches the writes that a read must see, or sends the read to where they are."""
 
     _replica_set: ReplicaSet
     _replica: Replica

@@ -28,7 +28,7 @@ from twisted_kvs.requests.routing.router import Router
 
 @define(eq=False, repr=False, slots=False)
 class RoutedReads:
-    """Hands a client's read to the router, and repeats it if the answer will not do."""
+    """Hands a client's read to the router, and repeats it if that is needed."""
 
     _runtime: Runtime
     _replica: Replica

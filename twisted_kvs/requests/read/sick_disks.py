@@ -1,13 +1,31 @@
 """
-Answers Redis reads at other replicas while a disk stalls or fails, so that clients
-still see writes in their order.
+Keeps Redis reads fast and in order while a disk stalls or is full.
 
-While the primary's disk stalls, its peers may already have the writes of its commit.
-Such a peer answers a read that must see those writes.  From then on peers answer all
-reads until the commit ends, because the primary's store would show an older state.
+The primary normally answers every Redis read from its own disk.  In two situations
+that disk lacks a write which the client must see, and waiting would not help.
 
-If the disks of all replicas fail, no replica can fetch an acknowledged write that it
-lacks.  A read then asks all replicas, and takes the newest answer.
+**The primary's disk stalls.**  The other replicas can get a write while the primary
+still syncs it, so they can have the write first::
+
+    SET k new    primary: the sync hangs, its disk has "old"    replica: stores "new"
+    GET k        forwarded by a replica whose clients may have seen "new";
+                 the primary waits briefly for its disk, then asks a replica: "new"
+    GET k        from any other client: the primary's disk would answer "old"
+
+The second read must not go back in time.  So once a peer has answered in its place, the
+primary lets peers answer all its reads, until the sync ends (``read_during_commit``).
+
+**All disks are full.**  Replicas normally fetch a write that they lack, but they could
+not store it.  If only node 1 had room for ``MSET k new added 1``, the other replicas
+would go on showing "old".  So a read asks all near replicas, and takes the newest
+answer (``read_newest``).
+
+``ReplicaReads`` calls the first method, and ``RoutedReads`` the second, both for Redis
+clients only.  An HTTP answer can be marked as stale instead; a Redis reply has no place
+for such a mark.
+
+The examples are ``test_no_read_goes_back`` and ``test_all_disks_fail``, in
+``tests/protocol/test_sick_disks.py``.  See ``docs/internals/protocol/replication.md``.
 
 Rules: R8, eager push; R30, one order for Redis clients.
 """
@@ -56,7 +74,10 @@ class SickDisks:
     forwarder: Forwarder
 
     def with_shown_writes(self, request: KeyRequest) -> KeyRequest:
-        """Add to a read's payload the writes that peers have shown for this node."""
+        """
+        Add to a read's payload the writes that peers have shown when they answered in
+        place of this node, so that the read cannot show an older state.
+        """
         if not (shown := self.speculative.shown_by_peers()):
             return request
         vector, lamport = request.payload

@@ -1,5 +1,7 @@
 """
-Sends the lone GETs of a node's Redis clients to the primary, as direct reads.
+Sends the single GETs of a node's Redis clients to the primary, without routing.
+
+``shortcuts/direct_reads.py`` explains these direct reads.
 
 Rule: R54, direct reads.
 """

@@ -20,7 +20,7 @@ from twisted_kvs.requests.steps.sending import Routing
 
 @define(eq=False, repr=False, slots=False)
 class SessionListings:
-    """Reads the pages of listings after all that the session has seen."""
+    """Reads the pages of listings, which include all writes that clients have seen."""
 
     _past: SessionPast
     _reads: ReadRequests

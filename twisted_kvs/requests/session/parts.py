@@ -1,4 +1,4 @@
-"""What a Redis port gets when it opens its session."""
+"""The objects that a Redis port gets when it opens its session."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .transfer import SessionTransfer
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class RedisSession:
-    """The past of a node's Redis clients, and the ways to send commands after it."""
+    """The causal payload of a node's Redis clients, and the parts that send with it."""
 
     past: SessionPast
     steps: SessionSteps

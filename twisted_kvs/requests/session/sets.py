@@ -1,5 +1,8 @@
 """
-Writes the plain SETs of a node's Redis clients, without making steps of them.
+Writes the unconditional SETs of a node's Redis clients as plain writes, like PUTs.
+
+Other commands are sent as steps: the replica gets the command itself, and runs it.
+Such a SET needs no stored value, so it can skip that work.
 
 Rule: R59, shared requests.
 """
@@ -66,7 +69,7 @@ class SessionSets:
         self._forwarded_sets: SetQueue = SharedRequests(
             runtime.now, postpone=always, send=self._write, is_eager=True
         )
-        """Takes the lone SETs for a healthy primary."""
+        """Takes the single SETs that go to another node, a healthy primary."""
 
     def queue_for(self, write: Write) -> SetQueue | None:
         """Return the queue for a client's single SET; None if the SET needs a step."""

@@ -1,12 +1,30 @@
 """
-Lets the commands of different Redis clients share a request.
+Lets the commands of different Redis clients share a request, to save CPU time.
 
-A request costs about twice as much as a small write in it.  So what the clients send in
-one turn of the reactor is collected, and becomes one request.  The clients do not wait
-for each other, so any order is right.
+A request costs about twice as much as a small write in it.  So the commands that
+clients send in one turn (iteration) of the event loop are collected, and become one
+request.  These clients do not wait for each other, so any order is right.
+
+But a request of SETs succeeds or fails as a whole.  Say that the store is over its
+``maxmemory``, and two clients send in the same turn::
+
+    SET new <1,000 bytes>    needs room, and must get OOM
+    SET b <4,400 bytes>      replaces 4,500 bytes, and must get OK
+
+If their request fails, the second client would get the error of the first.  So after an
+error that one client may have caused, each client's part is sent again alone.  Only
+``SET new`` then gets ``OOM``.  A replica may also run only the first commands of a
+request.  The parts that it has not begun are then sent again.
 
 Invariant: the error or the departure of one client fails no command of another, unless
 a replica has left their request unanswered.  Then the whole request may have run.
+
+``SessionSets`` and ``SessionSteps`` hand each client's commands to ``add`` or
+``share``, as a ``Part``.  They first ask ``sends_alone``, so that a client of a quiet
+node need not wait for the end of the turn.
+
+The example is ``test_at_the_cap`` in ``tests/resp/test_shared_requests.py``.
+All cases: ``docs/internals/protocol/redis-commands.md``.
 
 Rule: R59, shared requests.
 """
@@ -44,7 +62,9 @@ Done: TypeAlias = Callable[[list[Reply] | Failure], object]
 
 
 def never_leaves() -> bool:
-    """The ``HasLeft`` of commands that run even if their client has given up."""
+    """
+    Return False: the ``HasLeft`` of commands that may run after their client left.
+    """
     return False
 
 
@@ -52,7 +72,7 @@ class Part(Struct, Generic[_Item]):
     """One client's part of a shared request."""
 
     items: Sequence[_Item]
-    """Its steps, or the writes of its SETs."""
+    """The client's steps (commands or transactions), or the writes of its SETs."""
     key_count: int
     size: int
     """The bytes of its values."""
@@ -71,7 +91,11 @@ class _Request(Struct, Generic[_Item]):
 
 @define(eq=False, repr=False, slots=False)
 class SharedRequests(Generic[_Route, _Item]):
-    """Collects the parts of one turn, in a request for each route."""
+    """
+    Collects the parts of one turn, in a request for each route.
+
+    A route says where a request goes, such as to the primary of one site.
+    """
 
     _now: Callable[[], float]
     _postpone: Callable[[Callable[[], None]], bool]
@@ -168,7 +192,7 @@ class SharedRequests(Generic[_Route, _Item]):
 
         def failed(failure: Failure) -> None:
             if len(parts) > 1 and failure.check(*_ERRORS_OF_ONE_CLIENT):
-                # Nothing has run, and not all clients are to blame.
+                # Nothing has run, and one client may have caused the error alone.
                 self._resend(route, parts, 1)
                 return
             for part in parts:

@@ -60,7 +60,10 @@ class SessionSteps:
     _step_routes: StepRoutes
     _direct_reads: DirectReads
     _writes_wait_for_commit: bool
-    """If so, writes always gain by sharing a request, even those of few clients."""
+    """
+    Whether writes are answered only after their commit.  They then always gain by
+    sharing a request, even those of few clients.
+    """
 
     def __attrs_post_init__(self) -> None:
         runtime = self._runtime
@@ -156,7 +159,10 @@ class SessionSteps:
 
 
 def _is_simple(plan: StepPlan) -> bool:
-    """Whether a step reads one key, and leaves no record of that."""
+    """
+    Whether a step may be a direct read: it reads one key, and no list by index.  The
+    primary must record a read by index, for a later ``LTRIM`` or ``LSET``.
+    """
     if len(plan.keys) != 1 or plan.uses_indexes():
         return False
     # Exclude GET: it gets here only if its direct read was declined, or if it shares

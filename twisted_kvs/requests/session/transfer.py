@@ -1,5 +1,8 @@
 """
 Carries a session from one node to another, for ``KVS.SESSION``.
+
+A client takes the causal payload of its node as a token, and hands it to another node.
+Its reads there then see all that it has seen or written at the first node.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """
-The primary's end of a direct read: it answers in the turn in which the message arrives,
-or declines.
+Answers a direct read at the primary: a peer's read that has skipped routing.
+
+The primary answers in the turn in which the message arrives, or declines; it never
+waits.  ``direct_reads.py`` has the sender's side, and an example.
 
 Rule: R54, direct reads.
 """
@@ -26,7 +28,7 @@ from twisted_kvs.requests.request import KeyRequest
 from .direct_reads import GET_DECLINED, LIMIT_S, NO_VALUE
 
 _DECLINING = DirectAnswer({}, 0, [])
-"""``DECLINED`` on the wire, for a whole direct read."""
+"""The answer that declines a whole direct read."""
 
 
 @dataclass(eq=False, repr=False)

@@ -22,7 +22,7 @@ from .routing import RoutingParts
 
 
 class LocalParts(Parts):
-    """The door, and what runs commands on the store."""
+    """``Door``, and the parts that run commands on the store."""
 
     def __init__(
         self,
