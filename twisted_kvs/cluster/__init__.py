@@ -1,5 +1,5 @@
 """
-The members of the cluster, their liveness and roles, and view changes (R15, R16).
+The members of the cluster, their liveness and roles, and view changes.
 
 Rules: R15, roles; R16, view.
 """

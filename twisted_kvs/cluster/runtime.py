@@ -52,8 +52,7 @@ class Runtime:
 
     me: Name
     boot_id: int
-    """64 random bits that identify this process, so that peers notice a restart
-    (R1)."""
+    """64 random bits that identify this process, so that peers notice a restart."""
     settings: Settings
     clock: IReactorTime
     wall_us: Callable[[], int]

@@ -1,5 +1,5 @@
 """
-Where the other nodes are: their sites (R39), and the round trips to them (R40).
+Where the other nodes are: their sites, and the round trips to them.
 
 A *site* is a set of nodes with the same ``KVS_SITE``.  ``is_remote`` tells whether a
 peer is at another site, and ``is_far`` whether its answers take longer than a write
@@ -101,7 +101,7 @@ class Sites:
 
     def is_far(self, peer: Name) -> bool:
         """
-        Whether a round trip to a peer takes longer than a write waits for it (R3).
+        Whether a round trip to a peer takes longer than a write waits for it.
         """
         seconds = self._round_trips[peer].seconds or 0.0
         return seconds > self._runtime.settings.push_ack_s

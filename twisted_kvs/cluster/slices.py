@@ -1,5 +1,5 @@
 """
-Runs long work in slices, between which the reactor has its turns (R52).
+Runs long work in slices, between which the reactor has its turns.
 
 The work runs in a greenlet, so it is ordinary code that may pause at any depth.
 

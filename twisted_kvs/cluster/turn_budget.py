@@ -1,5 +1,5 @@
 """
-One time budget for all the work of commands in a turn of the reactor (R60).
+One time budget for all the work of commands in a turn of the reactor.
 
 Invariant: once the budget of a turn is spent, no piece of work begins until the reactor
 has polled its sockets.  So a busy node still answers gossip, probes and health checks,

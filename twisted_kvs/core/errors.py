@@ -42,7 +42,7 @@ class BadRequest(KVSError):
 
 
 class BadPayload(BadRequest):
-    """The causal payload was not issued by this cluster (R18)."""
+    """The causal payload was not issued by this cluster."""
 
     code = "bad_payload"
 
@@ -50,7 +50,7 @@ class BadPayload(BadRequest):
 class BadCheckpoint(BadRequest):
     """
     The checkpoint sent to resume a change feed was not issued by this cluster, or is
-    for other keys (R26).
+    for other keys.
     """
 
     code = "bad_checkpoint"
@@ -104,7 +104,7 @@ class MethodNotAllowed(KVSError):
 
 
 class Removed(KVSError):
-    """This node was removed from the view (R16); ask a member instead."""
+    """This node was removed from the view; ask a member instead."""
 
     code = "removed"
     status = 410
@@ -138,7 +138,7 @@ class UnsupportedBody(KVSError):
 
 
 class ConditionFailed(KVSError):
-    """A condition of a write does not hold; nothing was written (R23)."""
+    """A condition of a write does not hold; nothing was written."""
 
     code = "condition_failed"
     status = 412
@@ -163,8 +163,7 @@ class Paused(KVSError):
 
 class IdempotencyMismatch(KVSError):
     """
-    The ``Idempotency-Key`` of an earlier request was reused for a different request
-    (R22).
+    The ``Idempotency-Key`` of an earlier request was reused for a different request.
     """
 
     code = "idempotency_mismatch"
@@ -181,7 +180,7 @@ class Overloaded(KVSError):
 class KeyLocked(Overloaded):
     """
     A long step has locked a key that a forwarded SET writes.  The sender must send its
-    SETs again as ordinary steps, which wait for the lock (R52).
+    SETs again as ordinary steps, which wait for the lock.
     """
 
     code = "key_locked"
@@ -189,7 +188,7 @@ class KeyLocked(Overloaded):
 
 class ScriptBusy(KVSError):
     """
-    An equal call of a script has run for 5 s (R52).  Nothing was written.
+    An equal call of a script has run for 5 s.  Nothing was written.
     """
 
     # Nodes of 0.8.0 know this code, and send the error to their clients as BUSY.
@@ -218,7 +217,7 @@ class SlowDisk(Unanswered):
 class WritesLost(Unanswered):
     """
     A replica lacks writes that Redis clients have seen before their commit.  No client
-    gets this error: its connection is closed (R55).
+    gets this error: its connection is closed.
     """
 
     code = "writes_lost"
@@ -236,8 +235,7 @@ class NotServing(KVSError):
 
 class NotPrimary(NotServing):
     """
-    This node stopped being the primary while the request waited; nothing was written
-    (R38).
+    This node stopped being the primary while the request waited; nothing was written.
     """
 
     code = "not_primary"
@@ -256,7 +254,7 @@ class NotPrimary(NotServing):
 class NoMajority(NotServing):
     """
     The request has a key of ``KVS_MAJORITY_KEYS``, and most members have not confirmed
-    the primary; nothing was written (R53).
+    the primary; nothing was written.
     """
 
     code = "no_majority"

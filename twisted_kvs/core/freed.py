@@ -1,5 +1,5 @@
 """
-The stored form of an expired plain value whose bytes were freed (R46).
+The stored form of an expired plain value whose bytes were freed.
 
 The form is a checksum of the bytes, followed by the expiry.  When siblings are joined,
 the checksum replaces the bytes, and counts as a text that is not a number.

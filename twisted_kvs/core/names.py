@@ -138,7 +138,7 @@ def _cached_is_actor(text: str) -> bool:
 
 
 def is_actor(text: str) -> bool:
-    """Return whether a text is a canonical name, ``#`` and 16 hex digits (R1)."""
+    """Return whether a text is a canonical name, ``#`` and 16 hex digits."""
     return len(text) <= _ACTOR_CHARACTERS_MAX and _cached_is_actor(text)
 
 

@@ -74,7 +74,7 @@ class Binary(NamedTuple):
 
 
 def merges(value: bytes | None) -> bool:
-    """Return whether a stored value is a CRDT, whose siblings merge (R32)."""
+    """Return whether a stored value is a CRDT, whose siblings merge."""
     return value is not None and value[:1] == CRDT
 
 

@@ -1,5 +1,5 @@
 """
-The cluster's shared secrets, and the keys derived from them (R18).
+The cluster's shared secrets, and the keys derived from them.
 
 Invariants: keys for different uses are independent, so a signature made for one use is
 never valid for another.  No key reveals its secret.  Derivation is HKDF (RFC 5869) with

@@ -1,5 +1,5 @@
 """
-Gossip: what an exchange compares first, and which member is asked next (R19).
+Gossip: what an exchange compares first, and which member is asked next.
 
 An exchange starts with one hash of the version vector, the view, the replication factor
 K and the retired actors.  If the hash is equal on both sides there is nothing to
@@ -42,7 +42,7 @@ def digest(
 ) -> bytes:
     """
     Return the 16-byte hash with which an exchange starts; it includes the cuts, which
-    say where the lost writes of each actor begin (R28).
+    say where the lost writes of each actor begin.
 
     :param retired: the hash of the known retired actors, ``Retired.log``.
     """

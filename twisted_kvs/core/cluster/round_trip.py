@@ -3,7 +3,7 @@ Estimates the network's round-trip time to a peer from the times that its answer
 
 An answer may also wait for a new connection, a disk or a busy process, so each time is
 an upper bound.  The estimate is a windowed minimum, as in Cardwell et al., "BBR:
-congestion-based congestion control", 2016 (R40).
+congestion-based congestion control", 2016.
 
 Rule: R40, round trips.
 """

@@ -1,5 +1,5 @@
 """
-The view: which nodes are members, in which order, with which numbers (R15, R16).
+The view: which nodes are members, in which order, with which numbers.
 
 Invariant: joining views is commutative, associative and idempotent.  So nodes that have
 exchanged their views agree on members, order, numbers and roles, whichever nodes were
@@ -27,7 +27,7 @@ from twisted_kvs.core.formats.wire import Natural
 from twisted_kvs.core.names import is_name, name_order
 
 ID_STEP = 1000
-"""The ids that one member returns lie this far apart (R48).  Lua prints numbers in full
+"""The ids that one member returns lie this far apart.  Lua prints numbers in full
 only below 10^14, so a greater distance would leave too few ids."""
 
 
@@ -126,7 +126,7 @@ class View:
         return {name: number for number, name in enumerate(names)}
 
     def id_offset(self, name: Name) -> int:
-        """Return the remainder by ``ID_STEP`` of all ids that a node returns (R48)."""
+        """Return the remainder by ``ID_STEP`` of all ids that a node returns."""
         offset = self._id_offsets.get(name)
         return _free_offset(name, ()) if offset is None else offset
 
@@ -203,7 +203,7 @@ class View:
 
     def replicas(self, k: int, alive: Collection[Name]) -> tuple[Name, ...]:
         """
-        Return the replicas: the first ``k`` live members, in view order (R15).
+        Return the replicas: the first ``k`` live members, in view order.
 
         :param k: number of replicas wanted, > 0; the result is shorter if fewer are
             alive.
@@ -244,7 +244,7 @@ def _free_offset(name: Name, used: Collection[int]) -> int:
 class ReplicaCount(msgspec.Struct, frozen=True, array_like=True):
     """
     The replication factor K as a last-writer-wins register: the greater ``n`` wins,
-    then the greater K (R16).
+    then the greater K.
     """
 
     n: Natural
@@ -284,18 +284,17 @@ class ViewRecord(msgspec.Struct, frozen=True, kw_only=True):
     started_with_k: int | None = None
     """K as the operator set it at the last start; None if it was not set."""
     protocol: Protocol = PROTOCOL_MIN
-    """The protocol version that all members have agreed on; it only grows (R29)."""
+    """The protocol version that all members have agreed on; it only grows."""
     assumed: int = 0
     """The protocol version that this node assumes until the members agree on one: the
     newest version of the program that created the store, or that last ran it without a
-    view.  0 once the node has heard of a member that uses an older version (R29)."""
+    view.  0 once the node has heard of a member that uses an older version."""
     after_move: bool = False
     """Whether members were moved, or K was raised, while this node had not caught up,
     and it has not served since.  It then waits for the data of all members, silent ones
-    too, since any of them may have been a replica (R16)."""
+    too, since any of them may have been a replica."""
     has_served: bool = False
-    """Whether this node has caught up as a replica, and has not been a proxy since
-    (R15)."""
+    """Whether this node has caught up as a replica, and has not been a proxy since."""
 
 
 NO_MEMBERSHIP = ViewRecord()
@@ -303,7 +302,7 @@ NO_MEMBERSHIP = ViewRecord()
 
 def may_adopt(mine: View, theirs: View, *, me: Name) -> bool:
     """
-    Return whether a peer's view may be merged into this node's (R16).
+    Return whether a peer's view may be merged into this node's.
 
     A node without a view only takes a view that names it.  A node with a view also
     takes a view that has a name in common with its own; otherwise two clusters would

@@ -1,5 +1,5 @@
 """
-Writes the seals (final tombstones) of many keys in bulk, as a single version (R9).
+Writes the seals (final tombstones) of many keys in bulk, as a single version.
 
 Each key has a seal with a dot of its own.  These dots come just before the dot of the
 bulk version, but no replica stores the single seals.  A replica only removes the
@@ -37,7 +37,7 @@ class BulkSeal(NamedTuple):
 
     version: Version
     floor: VersionVector
-    """The writer's floor; may abbreviate retired actors by a marker (R20)."""
+    """The writer's floor; may abbreviate retired actors by a marker."""
     keys: list[str]
     """In the order of their dots.  A key that a split has moved to another group is
     replaced by an empty string."""

@@ -1,5 +1,5 @@
 """
-Compaction: when a replica may drop tombstones and causal history (R9, R11, R12).
+Compaction: when a replica may drop tombstones and causal history.
 
 A version is *stable* when every member has reported that it has the version and
 everything that the version comes after.  With its report, a node also promises that
@@ -53,7 +53,7 @@ def stable(
     own: VersionVector, reports: Iterable[VersionVector | None]
 ) -> VersionVector:
     """
-    Return the stable writes: the pointwise minimum of all members' vectors (R12).
+    Return the stable writes: the pointwise minimum of all members' vectors.
 
     :param own: this node's durable version vector.
     :param reports: the last reported vector of every other member, None for a member
@@ -71,7 +71,7 @@ def forget_stable(
     siblings: Antichain, stable: VersionVector
 ) -> tuple[Antichain, VersionVector]:
     """
-    Drop the stable pasts and seals among the siblings of one key (R9, R11).
+    Drop the stable pasts and seals among the siblings of one key.
 
     :returns: the siblings that are left, ``siblings`` itself if nothing changes; and
         the vector that the floor must cover from now on.
@@ -79,14 +79,14 @@ def forget_stable(
     remaining: list[Version] = []
     floor: VersionVector = EMPTY
     # CRDT siblings whose merge is empty keep their pasts: compaction finds the key only
-    # by these pasts, and still has to seal it (R32).
+    # by these pasts, and still has to seal it.
     keeps_pasts = len(siblings) > 1 and _is_emptied(winner(siblings))
     # Drop their pasts anyway if a sibling is a tombstone: compaction finds the key by
-    # the tombstone, which may stay for months (R28).
+    # the tombstone, which may stay for months.
     keeps_pasts = keeps_pasts and all(
         v.value is not None or v.is_seal for v in siblings
     )
-    # If a sibling is an eviction, the pasts decide the winner, so they stay (R45).
+    # If a sibling is an eviction, the pasts decide the winner, so they stay.
     keeps_pasts = keeps_pasts or has_eviction(siblings)
     for version in siblings:
         upto = version.upto
@@ -115,7 +115,7 @@ def upto_of(versions: Iterable[Version]) -> VersionVector:
 
 def is_in_doubt(siblings: Antichain) -> bool:
     """
-    Return whether replicas may disagree on the winner of a key (R45).
+    Return whether replicas may disagree on the winner of a key.
 
     If a sibling is an eviction, the winner depends on the pasts of the other siblings.
     A late eviction may find such a past dropped here, but not elsewhere.  To agree
@@ -150,12 +150,12 @@ def awaits_seal(
     kept_from_us: int = COUNTER_MAX,
 ) -> bool:
     """
-    Return whether a key may be sealed: it is deleted or expired, and stable (R9, R27).
+    Return whether a key may be sealed: it is deleted or expired, and stable.
 
     :param passed_us: a time that the wall clocks of all members have passed.
     :param cuts: where the lost writes of each actor begin.  If any are lost, a
-        tombstone with an expiry is kept until it expires (R28).
-    :param kept_from_us: CRDTs that became empty at or after this time are kept (R34).
+        tombstone with an expiry is kept until it expires.
+    :param kept_from_us: CRDTs that became empty at or after this time are kept.
     """
     if cuts and any(v.value is None and v.expires > passed_us for v in siblings):
         # Keep the tombstone: it may be stable only because the write that it replaces

@@ -1,6 +1,6 @@
 """
 Decides which versions survive a full join, the resynchronisation of a node that has
-missed deletes whose tombstones are already compacted (R10).
+missed deletes whose tombstones are already compacted.
 
 Replicas forget history: no replica can tell a node that was away which versions it has
 to remove.  So a full join lists the dots of all versions that are live at the sender

@@ -1,5 +1,5 @@
 """
-The number of keys in each Redis database, which a store keeps up to date (R24).
+The number of keys in each Redis database, which a store keeps up to date.
 
 A key is counted while a listing shows it.  So internal keys are not counted, nor are
 keys whose winner is a tombstone or has expired.

@@ -1,6 +1,6 @@
 """
 A Bloom filter of keys, as bytes; it holds the evicted keys whose tombstones were
-dropped (R45).
+dropped.
 
 Rule: R45, eviction.
 """

@@ -1,6 +1,6 @@
 """
 Retired actors: keeps version vectors short by abbreviating the entries of ended
-processes (R20).
+processes.
 
 Every start of a process that writes adds an actor to the version vectors, and no actor
 can be forgotten: its writes would count as new ones.  So the cluster agrees on lists of
@@ -292,7 +292,7 @@ def may_retire(
     writing: Collection[Actor],
 ) -> WireVector:
     """
-    Return the actors that may be retired, with their last counters (R20).
+    Return the actors that may be retired, with their last counters.
 
     :param clock: the causal clock, which also covers missing writes.
     :param writing: the actors under which members write now.

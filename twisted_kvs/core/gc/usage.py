@@ -1,6 +1,6 @@
 """
 Measures versions: how many bytes they take in a store, and how many of these count for
-the cap, the limit on the size of the data (R45).
+the cap, the limit on the size of the data.
 
 Rules: R45, eviction; R46, absent members.
 """
@@ -63,7 +63,7 @@ def counted_bytes(siblings: Sequence[Sized]) -> int:
 
     For a CRDT, the largest sibling counts, as an estimate of the join.  The largest
     also counts if a sibling's bytes were freed, because a write with an earlier
-    timestamp may have replaced that value (R46).
+    timestamp may have replaced that value.
     """
     if any(takes_largest for _, _, takes_largest in siblings):
         return max([size for _, size, _ in siblings])

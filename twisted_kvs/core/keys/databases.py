@@ -1,5 +1,5 @@
 """
-How keys of Redis databases 1 to 15, and binary key names, are stored (R35).
+How keys of Redis databases 1 to 15, and binary key names, are stored.
 
 A name in database 0 that is a valid HTTP key is stored as it is.  Any other name is
 stored as an encoded key: a control character for its database, and a character for each

@@ -21,7 +21,7 @@ RESERVED = frozenset(
 under any other name."""
 NO_KEY = "update_view"
 """A reserved name: a node that gives up lost writes creates a tombstone under this key,
-where the tombstone replaces no client's value (R28)."""
+where the tombstone replaces no client's value."""
 
 
 def check_key(key: str) -> str:
@@ -47,7 +47,7 @@ def check_key(key: str) -> str:
 @lru_cache(maxsize=1024)
 def stored_key(database: int, name: bytes) -> str:
     """
-    Return the key under which a Redis key name of a database is stored (R35).
+    Return the key under which a Redis key name of a database is stored.
 
     :raises TooLarge: if it has more than ``NAME_BYTES_MAX`` bytes.
     """

@@ -46,16 +46,16 @@ class Placement(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     ordered: bool = False
     """Whether the request goes to the primary first, as long as the primary answers, so
-    that Redis clients see one order of commands (R30)."""
+    that Redis clients see one order of commands."""
     decided: bool = False
-    """Whether the steps have a condition, so that only the primary runs them (R23)."""
+    """Whether the steps have a condition, so that only the primary runs them."""
     site: str = WHOLE_CLUSTER
     """The site whose primary is meant, or ``WHOLE_CLUSTER``."""
     once: bool = False
     """Whether the steps change a CRDT and must run at most once: if a replica got them
-    and is silent, they are not simply run at another node (R33)."""
+    and is silent, they are not simply run at another node."""
     majority: bool = False
-    """Whether the request uses majority keys, so that most members confirm it (R53)."""
+    """Whether the request uses majority keys, so that most members confirm it."""
 
 
 class Attempt(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -65,14 +65,14 @@ class Attempt(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """The replicas that were sent this write before and did not answer; for a
     conditional write, also unreachable ones that should have been the primary.  The
     node that runs the write first pulls from them, as they may have executed it or a
-    conflicting one (R23)."""
+    conflicting one."""
     skipped: tuple[Name, ...] = ()
     """The replicas that a request for the primary has bypassed, because they have just
     failed.  The node that runs it first pulls from the other replicas, which may have
-    their last writes (R58)."""
+    their last writes."""
     repeats_after_s: float | None = None
     """For Redis commands: how long ago a replica got them and did not answer; None on
-    the first try.  A retry runs only commands that cannot count twice (R33)."""
+    the first try.  A retry runs only commands that cannot count twice."""
     fetch_s: float | None = None
     """For a forwarded step that is close to its one-second deadline: how long the
     replica may still wait for missing writes."""
@@ -87,7 +87,7 @@ class LinkOptions(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Whether the request may write the keys that belong to a link: it comes from that
     link, or restores a backup."""
     for_mirror: bool = False
-    """Whether a link's mirror writes, which leaves a tenth of the cap free (R45).  Only
+    """Whether a link's mirror writes, which leaves a tenth of the cap free.  Only
     with ``is_owner``; it is not forwarded below ``ROOM_PROTOCOL``."""
     asks_room: bool = False
     """For a BATCH that writes nothing: its reply is by how many bytes such a writer may
@@ -110,19 +110,19 @@ class RequestOptions(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     id: str = ""
     """The id by which a retry is recognised: the client's ``Idempotency-Key``, with a
     hash of its access token if it has one; or an id that the forwarding node has made,
-    which begins with a space (R22)."""
+    which begins with a space."""
     copies: int = 1
     """How many replicas should have the write on disk before it is answered."""
     max_staleness_s: float | None = None
     """Bounded staleness for a read: pull from the other members first if this node may
-    lack writes that were acknowledged more than this many seconds ago (R25)."""
+    lack writes that were acknowledged more than this many seconds ago."""
     hidden: dict[str, tuple[Hidden, ...]] | None = None
     """For a BATCH that restores a backup: by key, the siblings to recreate as losers
     against the written value, highest rank first."""
     steps: tuple[Step, ...] = ()
     """For QUERY and STEPS: the Redis commands to run."""
     origin: Name | None = None
-    """For steps that may pop: the client's node, which confirms the pops (R43)."""
+    """For steps that may pop: the client's node, which confirms the pops."""
     early: WireVector | None = None
     """``unsettled`` if the request ``accepts_early``, and else None, as on the wire."""
     read: ReadOptions = ReadOptions()
@@ -132,14 +132,14 @@ class RequestOptions(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     @property
     def accepts_early(self) -> bool:
-        """Whether the primary may answer before its commit (R55)."""
+        """Whether the primary may answer before its commit."""
         return self.early is not None
 
     @property
     def unsettled(self) -> VersionVector:
         """
         The writes that clients have seen in early answers.  A replica that lacks them
-        rejects the request (R55).
+        rejects the request.
         """
         return self.early or EMPTY
 

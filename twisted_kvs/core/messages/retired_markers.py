@@ -1,5 +1,5 @@
 """
-Shortens the version vectors in peer messages by markers, and expands them again (R20).
+Shortens the version vectors in peer messages by markers, and expands them again.
 A marker stands for a generation, a named list of actors that write no more.
 
 A message has a marker only if its receiver is believed to know the generation.  Markers

@@ -1,5 +1,5 @@
 """
-Reads of many keys from a replica: listings (R24) and the change feed (R26).
+Reads of many keys from a replica: listings and the change feed.
 
 Rules: R24, lists; R26, feed.
 """

@@ -1,5 +1,5 @@
 """
-The change feed: which keys have changed since a reader's checkpoint (R26).
+The change feed: which keys have changed since a reader's checkpoint.
 
 A node keeps nothing for a reader that is away.  Each answer is a batch of changed keys,
 called a page (``FeedPage``).  It shows the current durable state, and its checkpoint
@@ -130,7 +130,7 @@ class Feed:
             concurrent delete.
         :param lists: whether the feed may begin with a listing of all keys.  If False,
             the reader keeps no copy of the keys, and is never reset.
-        :param everywhere: whether the prefix stands for names in all databases (R35).
+        :param everywhere: whether the prefix stands for names in all databases.
         :param names_pages: whether to report each written page of a large collection,
             and not only its key.
         :param bytes_max: limit for the keys and values of a page; a larger value comes
@@ -211,7 +211,7 @@ class Feed:
     def read(self, antichains: PendingSiblings, durable: Frontier) -> FeedPage:
         """
         Return the next page, read in this turn.  Call this only at a replica that has
-        caught up (R15).
+        caught up.
         """
         vv, since = durable.vv, self._since
         # A reader below ``Frontier.horizon`` may have missed compacted deletes, and
@@ -320,10 +320,10 @@ class Feed:
         value's own key (its head) follows.
         """
         # A page of a collection may arrive after another actor's head has replaced the
-        # head that was written with it (R47).
+        # head that was written with it.
         if any(is_paged(head.value) and head.actor != dot[0] for head in heads):
             return True
-        # A new consumer, a claim or an acknowledgement may write only rows (R50).
+        # A new consumer, a claim or an acknowledgement may write only rows.
         return (
             self._keeps_copy
             and row.startswith(rows_of(head_of(row)) + GROUP_ROW)
@@ -342,8 +342,8 @@ def _is_page(stored: str, antichains: PendingSiblings) -> bool:
 
 def for_reader(checkpoint: Checkpoint, durable: Frontier) -> Checkpoint:
     """
-    Return a checkpoint to send to the reader: without the writes that were given up
-    (R28).  So if a checkpoint names such a write, its reader has really received the
+    Return a checkpoint to send to the reader: without the writes that were given up.
+    So if a checkpoint names such a write, its reader has really received the
     write.
     """
     return checkpoint.convert(lambda vector: below(vector, durable.cuts))
@@ -352,7 +352,7 @@ def for_reader(checkpoint: Checkpoint, durable: Frontier) -> Checkpoint:
 def from_reader(checkpoint: Checkpoint, durable: Frontier) -> Checkpoint | None:
     """
     Return a reader's checkpoint for use at this node: extended over the writes that
-    were given up as lost, so that the feed does not wait for them (R28).
+    were given up as lost, so that the feed does not wait for them.
 
     :returns: None if the reader must start over: it has received writes that were given
         up.

@@ -26,7 +26,7 @@ def lost_versions(siblings: Antichain, won: Version) -> Iterator[Loss]:
     """
     Yield the siblings that have lost a conflict entirely.  That includes a mere change
     of the TTL: it cannot be distinguished from the write whose value and timestamp it
-    has (R31).
+    has.
     """
     writes = [v for v in siblings if not (v.is_seal or v.evicted or v.is_freed)]
     last = winner(tuple([v for v in siblings if not merges(v.value)]))
@@ -46,7 +46,7 @@ def lost_versions(siblings: Antichain, won: Version) -> Iterator[Loss]:
             continue
         has_expired = write.value and write.is_over(rival.ts)
         # Skip the losing siblings from a backup: a restore writes them under the actor
-        # of their winner (R21).
+        # of their winner.
         if not (has_expired or write.actor == rival.actor):
             what: What = "write" if write.value else "delete"
             yield Loss(
@@ -57,7 +57,7 @@ def lost_versions(siblings: Antichain, won: Version) -> Iterator[Loss]:
 def _has_replaced(won: Version, plain: bytes) -> bool:
     """
     Whether a joined CRDT lacks a plain value.  The join drops a plain value as seen by
-    any later write (R32).
+    any later write.
     """
     entries = State.of(won.value).cell(ONLY).entries if merges(won.value) else None
     return entries is not None and plain not in [one[TAG_BYTES:] for one in entries]
