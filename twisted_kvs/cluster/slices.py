@@ -1,7 +1,9 @@
 """
-Runs long work in slices, between which the reactor has its turns.
+Runs long work in slices of about 5 ms, between which the reactor has its turns.
 
-The work runs in a greenlet, so it is ordinary code that may pause at any depth.
+A command on a large collection would otherwise block all other clients and peers until
+it ends.  The work runs in a greenlet, so it is ordinary code that may pause at any
+depth; with coroutines, every caller of ``pause`` would have to be one.
 
 Rule: R52, long steps.
 """

@@ -1,10 +1,27 @@
 """
-One time budget for all the work of commands in a turn of the reactor.
+Keeps a busy node from being taken for dead: commands share 30 ms of each reactor turn.
+
+A turn is one iteration of the event loop, and a node reads its sockets only between
+turns.  Let 40 clients each send an ``EVAL`` that takes 0.1 s at the primary.  If it ran
+all commands that have arrived, it would answer no gossip, probe or health check for 4
+s.  After 3 s its peers would believe it dead, and choose another primary while it still
+writes.
+
+A limit for each connection is not enough: each of these clients has sent only one
+command.  So all work of commands shares one budget.  The first script uses it up, and
+the other 39 wait.  The reactor polls its sockets between two scripts, so a peer waits
+for about one script, not for all 40.  The budget interrupts nothing: a piece of work
+that has begun runs to its end.
 
 Invariant: once the budget of a turn is spent, no piece of work begins until the reactor
-has polled its sockets.  So a busy node still answers gossip, probes and health checks,
-and its peers do not believe it dead.  Work that has to wait begins in the order of its
-arrival.
+has polled its sockets.  Work that has to wait begins in the order of its arrival.
+
+Each node has one budget, ``Runtime.turn``.  Code that runs commands, such as
+``RedisConnection``, ``WriteExecutor`` and ``LocalQueries``, asks it before each piece
+of work: by ``wait_for_time``, or by ``has_time`` and ``enqueue``.
+
+``test_one_script_a_turn`` in ``tests/resp/test_busy_node.py`` plays the case.  See
+``docs/internals/protocol/redis-commands.md``.
 
 Rule: R60, the time budget of a turn.
 """
@@ -74,6 +91,9 @@ class TurnBudget:
     def hold(self) -> None:
         """
         Let no work begin until ``release``; work enqueued meanwhile then runs first.
+
+        ``KeepAlive`` holds the budget while it tells the peers that a long command is
+        about to block this node.
         """
         self._enqueued_on_hold = []
 

@@ -126,7 +126,8 @@ class TooLarge(KVSError):
 
 class NeedsLongStep(Exception):
     """
-    A script has exceeded a limit of ordinary steps; it may succeed as a long step.
+    A script has exceeded a limit for the work of one turn of the event loop.  It may
+    succeed as a long step, which runs across several turns.
     """
 
 
@@ -155,7 +156,7 @@ class WritesMissing(KVSError):
 
 
 class Paused(KVSError):
-    """An import that has not finished writes the keys of this rule of a link."""
+    """An operator or an unfinished import has paused this rule of a link."""
 
     code = "paused"
     status = 409
@@ -179,17 +180,16 @@ class Overloaded(KVSError):
 
 class KeyLocked(Overloaded):
     """
-    A long step has locked a key that a forwarded SET writes.  The sender must send its
-    SETs again as ordinary steps, which wait for the lock.
+    A long step (a command that runs across several turns of the event loop) has locked
+    a key that a forwarded SET writes.  The sender must send its SETs again as ordinary
+    commands, which wait for the lock.
     """
 
     code = "key_locked"
 
 
 class ScriptBusy(KVSError):
-    """
-    An equal call of a script has run for 5 s.  Nothing was written.
-    """
+    """The same call of a script has already run for 5 s.  Nothing was written."""
 
     # Nodes of 0.8.0 know this code, and send the error to their clients as BUSY.
     code = "sent_again"

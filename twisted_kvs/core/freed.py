@@ -1,8 +1,31 @@
 """
-The stored form of an expired plain value whose bytes were freed.
+Frees the bytes of an expired value while an absent member blocks compaction.
 
-The form is a checksum of the bytes, followed by the expiry.  When siblings are joined,
-the checksum replaces the bytes, and counts as a text that is not a number.
+Compaction removes an expired value only when every member has it.  With one member away
+for days, a store of sessions would fill its disk with values that no client can read.
+Yet a replica cannot simply drop them::
+
+    node 2, cut off     SADD set a
+    the other nodes     SET set <long value> EX 1    later, so it wins; then it expires
+    the partition heals
+
+The key must be gone, as after a short partition.  Had the other nodes dropped their
+version, the set that it has beaten would be shown.  A tombstone in its place is not
+enough either.  An absent member may have got the value and extended its TTL, and that
+renewal must win.  A renewal is recognised by its equal timestamp and bytes.
+
+So a replica overwrites the value with 13 bytes: the byte ``FREED``, a CRC-32 of the
+value, and its expiry.  The version keeps the timestamp of the original, and names the
+original's id.  When siblings are joined, ``versions.py`` puts the original back in its
+place.  The checksum then stands for the bytes, and counts as a text that is not a
+number.  So ``may_free`` excludes numbers and other values whose content a join needs.
+
+``free_expired`` in ``core/replica/operations/eviction.py`` calls ``may_free`` and
+``pack_freed``, when ``AbsenceCompaction`` runs without the absent members.
+
+``test_merges_as_after_a_short_partition`` in ``tests/protocol/test_absent_versions.py``
+plays the case, and ``test_concurrent_renewals`` in ``tests/core/test_freed.py`` the
+renewal.  See ``docs/internals/protocol/eviction.md``.
 
 Rule: R46, absent members.
 """

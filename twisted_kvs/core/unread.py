@@ -5,14 +5,19 @@ A replica was away while a client deleted 1,000 values of 2 MiB.  It now gets on
 delta with 1,000 tombstones.  To merge each, it looks up the version of its key, and
 keeps that until the commit is durable, because reads still show it.  With their values
 these versions would take 2 GB of memory, and seconds of one turn of the event loop.
+Smaller commits are no remedy: a delta, like a ``DEL`` of many keys, is atomic.
 
-A merge needs only dots, pasts and timestamps.  So when the writes since the last commit
-have loaded ``LOADED_BYTES_MAX``, further long values stay on disk: their versions have
-an ``UnreadValue``.  Such siblings are called an *outline*.  Only
-``PendingSiblings.outline`` and a ``Commit`` hand them out.  A read of such a key gets
-the value from the store, which keeps it until the commit that removes it is published.
+A merge needs only to know which write came after which, and their timestamps.  So when
+the writes since the last commit have loaded ``LOADED_BYTES_MAX``, further long values
+stay on disk: their versions have an ``UnreadValue``.  Such siblings are called an
+outline.  A read of such a key gets the value from the store, which keeps it until the
+commit that removes it is published.
 
-``tests.protocol.test_big_deletes`` plays the case.
+The store makes an ``UnreadValue`` in ``outline_rows``.  Only
+``PendingSiblings.outline`` and a ``Commit`` hand them out.
+
+``test_returning_member`` in ``tests/protocol/test_big_deletes.py`` plays the case with
+40 values of 10 kB.  See ``docs/internals/protocol/replication.md``.
 
 Rule: R64, bounded transactions.
 """
@@ -57,8 +62,10 @@ class UnreadValue(bytes):
 
 def may_stay_unread(start: bytes) -> bool:
     """
-    Return whether a value that begins so may be replaced unread.  The sweep of rows and
-    keyspace events decode the old value if it has rows or TTLs of fields.
+    Return whether a value with these first bytes may be replaced unread.
+
+    A value may not if it has rows (parts under internal keys) or TTLs of fields.  The
+    removal of its rows and the keyspace events must decode the old value.
     """
     return not (has_rows(start) or has_field_ttls(start))
 

@@ -4,10 +4,11 @@ The token with which a shop reaches its head office.
 It is signed like an access token, but has the rules of a link in place of rights.  So
 it is valid only for the requests of that link, and for no other path or port.
 
-An operator makes a second file for a shop, which still runs with the first.  The shop's
-machine is stolen, and the operator revokes the file at hand.  A line with the id of
-that file would leave the thief connected.  So a second line revokes all files of the
-shop up to that time::
+The token is in the link file that ``kvs link add`` makes for a shop.  Suppose that an
+operator makes a second file, while the shop still runs with the first.  The shop's
+machine is stolen, and the operator revokes the second file, the one at hand.  A line in
+the auth file with only that file's id would leave the thief connected.  So a second
+line revokes all files of the shop up to that time::
 
     revoked shop37/5f0c6e2b9d41a783
     revoked shop37/fff1799097905123
@@ -94,7 +95,7 @@ class RevokedLinks:
         """For each shop the latest of its times, which sorts last."""
 
     def has(self, name: str, issued: float) -> bool:
-        """Whether the token is revoked that was issued for a shop at this time."""
+        """Whether the token that was issued for a shop at this time is revoked."""
         is_older = _milliseconds(issued) <= self._up_to_ms.get(name, -1)
         return is_older or not self._revoked.isdisjoint((name, link_id(name, issued)))
 

@@ -8,7 +8,7 @@ exchange, and the check costs the same for ten keys and for a million.
 The next member is drawn from a shuffled deck of all members.  Each member is drawn
 once per deck.  In small clusters, random choice would leave some members out for a long
 time.  Members believed dead are included: after a partition both sides believe the
-other dead, and would never talk again (hole H13).
+other dead, and would never talk again.
 
 Follows Demers et al., "Epidemic algorithms for replicated database maintenance" (1987)
 and Doerr and Kostrygin, "Randomized rumor spreading revisited" (ICALP 2017).

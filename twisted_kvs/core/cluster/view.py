@@ -1,12 +1,33 @@
 """
-The view: which nodes are members, in which order, with which numbers.
+The view: lets nodes agree on the members and their order without a vote.
+
+An operator may add or remove a node at any member, also in a partition, and nodes
+compare their views in gossip.  Take a cluster of A, B and C.  The operator removes A.
+Later A restarts with its old option ``VIEW=A,B,C``, and talks to B.
+
+If views were lists of names, B could not tell a removed node from a new one.  The union
+of both lists would make A a member again, and as the first member a replica, with old
+data.  Taking the newer list is not enough either: if both sides of a partition have
+changed the view, the change of one side would be lost.
+
+So the view is a CRDT.  It keeps an entry for every name, also after its removal, and
+each entry has the number ``n`` of its last change.  ``n`` is a Lamport counter over the
+whole view: a change that was made with knowledge of another one wins over it.
+``View.join`` keeps the entry with the greater ``n`` for each name, and at a tie the
+removal.  So A learns that it is out.  If it is added again, it comes last and displaces
+no replica.  ``View`` shows the entries of this case.
 
 Invariant: joining views is commutative, associative and idempotent.  So nodes that have
 exchanged their views agree on members, order, numbers and roles, whichever nodes were
 added and removed on whichever side of a partition.
 
-``n`` is a Lamport counter over the whole view: a change that was made with knowledge of
-another one wins over it.
+``ViewChanges`` calls ``change`` and ``put_last`` for an operator's request, and
+``join`` for each view that a peer sends.  ``Members`` takes the roles from
+``replicas``.
+
+``test_a_removed_node_that_comes_with_its_old_view_learns_that_it_is_out`` in
+``tests/core/cluster/test_view.py`` plays the case.  All cases:
+``docs/internals/protocol/membership.md``.
 
 Rules: R15, roles; R16, view; R29, protocol version; R48, ordered keys and ids.
 """
@@ -27,8 +48,12 @@ from twisted_kvs.core.formats.wire import Natural
 from twisted_kvs.core.names import is_name, name_order
 
 ID_STEP = 1000
-"""The ids that one member returns lie this far apart.  Lua prints numbers in full
-only below 10^14, so a greater distance would leave too few ids."""
+"""
+The distance between the ids that one member returns for a counter of ``KVS_ID_KEYS``.
+Each member has its own remainder, so the sides of a partition return different ids.
+Lua prints numbers in full only below 10^14, so a greater distance would leave too few
+ids.
+"""
 
 
 class Member(msgspec.Struct, frozen=True, array_like=True):
@@ -53,7 +78,21 @@ class View:
     """
     The members as one node knows them; immutable, and compared by its entries.
 
-    A name is never forgotten: removed ones stay known, with their number.
+    A name is never forgotten: removed ones stay known, with their number.  A removal
+    raises ``n`` and clears ``present``.  ``first`` stays, and says that A was at index
+    0 of change 1::
+
+        >>> old = View.start(["A", "B", "C"])
+        >>> old.entries["A"]
+        Member(n=1, present=True, first=(1, 0))
+        >>> new = old.change("A", present=False)
+        >>> new.entries["A"]
+        Member(n=2, present=False, first=(1, 0))
+        >>> old.join(new).order
+        ('B', 'C')
+        >>> back = new.change("A", present=True)
+        >>> back.order, back.numbers["A"]
+        (('B', 'C', 'A'), 0)
     """
 
     def __init__(self, entries: Mapping[Name, Member] | None = None) -> None:

@@ -14,6 +14,9 @@ Counter: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=DOT_COUNTER_MAX)]
 WireVector: TypeAlias = Mapping[Actor, Counter]
 SiteName: TypeAlias = Annotated[str, msgspec.Meta(max_length=63)]
 Cuts: TypeAlias = Mapping[Actor, Natural]
+"""
+For each actor with writes that were given up as lost: its last counter before them.
+"""
 
 
 class PeerMessage(msgspec.Struct, frozen=True, array_like=True, tag=True, gc=False):

@@ -1,11 +1,30 @@
 """
-Writes the seals (final tombstones) of many keys in bulk, as a single version.
+Lets compaction remove many deleted or expired keys with one write, not one per key.
 
-Each key has a seal with a dot of its own.  These dots come just before the dot of the
-bulk version, but no replica stores the single seals.  A replica only removes the
-versions that the seals replace, and raises its floor over these versions.  (The floor
-is the vector below which history is forgotten.) So a ``BulkSeal`` carries the floor of
-its writer, and a node that lacks writes below that floor cannot apply it.
+Before replicas may forget a deleted key, one of them writes a seal over it: a last
+tombstone that wins against no concurrent write (``compaction.py`` says why).  Let
+clients delete the 16 keys ``k00`` to ``k15``.  Each replica would store 16 seals, only
+to delete them seconds later.  In a cache, where every key expires, that adds a
+replicated write to each write of a client.
+
+So the replica writes one version under an internal key, whose value lists the 16 keys.
+Each key still has a seal with a dot (a write's id) of its own, which the change feed
+reports.  These dots come just before the dot of the bulk version, but no replica stores
+the single seals.  It only removes the versions that they replace.  One row is left
+instead of 16, and a concurrent write of ``k00`` stays, as beside any seal.
+
+The list of keys is not enough.  After the removal, nothing under ``k00`` shows that the
+key was deleted.  So a replica must also raise its floor over the removed versions.  The
+floor is the vector of the history that it has forgotten, and it may cover only writes
+that the replica has had.  A ``BulkSeal`` therefore carries the floor of its writer.  A
+node that has missed the 16 deletes refuses the push, and catches up by a full join
+(``fence.py``).
+
+``Replica.compact`` writes a bulk seal for at least ``BULK_KEYS_MIN`` keys without
+siblings.  ``Replica._apply_bulk`` applies it, there and at each receiver.
+
+``BulkSealTests`` in ``tests/core/gc/test_bulk_seals.py`` plays the case.  See
+``docs/internals/protocol/compaction.md``.
 
 Rules: R9, delete; R20, retired actors; R29, protocol version.
 """
@@ -58,7 +77,12 @@ class BulkSeal(NamedTuple):
 
 
 class RecentBulkSeals:
-    """Finds keys in the latest bulk seals that are still stored; for WATCH."""
+    """
+    Finds keys in the latest bulk seals that are still stored.
+
+    WATCH needs this: a key that was created, deleted and sealed in bulk has no version
+    left that shows the change.
+    """
 
     def __init__(self, siblings: Callable[[str], Antichain]) -> None:
         self._siblings, self._keys = siblings, deque[str](maxlen=RECENT_MAX)

@@ -1,25 +1,34 @@
 """
-Compaction: when a replica may drop tombstones and causal history.
+Frees the space of deleted keys without bringing their values back.
 
-A version is *stable* when every member has reported that it has the version and
-everything that the version comes after.  With its report, a node also promises that
-each of its later writes replaces the reported versions of that key, or is at least made
-after them.  So a stable version is before all writes of its key that are still to come
-(after the causal stability of Baquero, Almeida, Shoker, arXiv 1710.04469), and history
-can be removed in three phases:
+In a partition, node b writes ``k = old`` at time 1, and node a deletes ``k`` at time 2.
+After the heal, both have the value and the tombstone as siblings, and the tombstone
+wins.  If they dropped the tombstone now that all members have it, ``old`` would be
+shown again.
 
-1. The past of a stable version is dropped: every member has applied all that it names.
-2.  When all siblings are stable, and the winner is a tombstone or has expired
-   everywhere, one replica writes a *seal* over it: a tombstone with the lowest
-   timestamp.  From then on the deletion no longer wins against concurrent writes.
-3. When the seal is stable it is dropped, and nothing is left of the key.
+It is not enough to drop the losing siblings with it, because replicas drop things at
+different times.  Another old write of ``k`` that arrives late would lose on a replica
+that still has the tombstone, and be shown on one that has dropped it.
 
-The seal is needed because replicas drop things at different times.  Without it, an
-older concurrent write that arrives late would lose on replicas that still have the
-tombstone, and bring a value back on the others (hole H4).  A seal is replicated like
-any write; once it is stable, dropping it changes no outcome, whatever arrives later.
+So compaction waits until a version is stable: every member has reported that it has the
+version, and its past, which is all that the version comes after.  Then:
 
-One version may stand for the seals of many keys; see ``bulk_seals.py``.
+1. Each replica drops the past of a stable version (``forget_stable``).
+2. When all siblings are stable, and the winner is a tombstone or has expired
+   everywhere (``awaits_seal``), one replica writes a seal: a tombstone with the lowest
+   timestamp.  The seal is replicated like any write.  It replaces ``old`` and the
+   delete, but wins against no concurrent value.
+3. When the seal is stable, each replica drops it, and nothing is left of ``k``.  A late
+   write is shown with the seal and without it, so the replicas agree.
+
+A replica joins what it drops into its floor: one vector for all forgotten history.  A
+node that lacks writes below the floor catches up by ``fence.py``.  One version may
+stand for the seals of many keys; see ``bulk_seals.py``.
+
+``Compactor`` calls ``stable`` for each pass over the store, every two seconds, and
+``Replica.compact`` applies the three phases to each key.  ``TombstoneTests`` in
+``tests/protocol/test_compaction.py`` plays the case, without the late write.  All
+cases: ``docs/internals/protocol/compaction.md``.
 
 Rules: R9, delete; R11, forget pasts; R12, stable; R27, expiry; R28, lost writes;
 R32, join; R34, garbage collection in CRDTs; R45, eviction.
@@ -54,6 +63,11 @@ def stable(
 ) -> VersionVector:
     """
     Return the stable writes: the pointwise minimum of all members' vectors.
+
+    With its report, a node also promises that each of its later writes replaces the
+    reported versions of that key, or is at least made after them.  So a stable version
+    is before all writes of its key that are still to come.  This follows the causal
+    stability of Baquero, Almeida and Shoker, arXiv 1710.04469.
 
     :param own: this node's durable version vector.
     :param reports: the last reported vector of every other member, None for a member
@@ -160,7 +174,7 @@ def awaits_seal(
     if cuts and any(v.value is None and v.expires > passed_us for v in siblings):
         # Keep the tombstone: it may be stable only because the write that it replaces
         # was given up.  If that write returns under a new dot, it would win against a
-        # seal (hole H27).
+        # seal.
         return False
     won = winner(siblings)
     return (

@@ -1,15 +1,30 @@
 """
-Decides which versions survive a full join, the resynchronisation of a node that has
-missed deletes whose tombstones are already compacted.
+Removes deleted keys from a node that returns after their tombstones are gone.
 
-Replicas forget history: no replica can tell a node that was away which versions it has
-to remove.  So a full join lists the dots of all versions that are live at the sender
-(stored, and not replaced), together with its ``claim`` (the sender's version vector).
-The receiver decides for each of its own versions::
+Nodes a, b and c have the keys ``k`` and ``kept``.  Then c is removed from the cluster::
 
-    not covered by the claim    unknown to the sender:                 stays
-    covered, and listed         live at the sender:                    stays
-    covered, but not listed     overwritten or deleted at the sender:  removed
+    at a    DEL k          a and b compact, and nothing is left of k
+    at c    SET own ...    no other node has this write
+    c returns, and pulls the writes that it lacks
+
+No node can send the tombstone of ``k``, so c would show the deleted value forever.  If
+c simply replaced its data by a copy of b's, it would lose ``own``.
+
+So b sends a full join.  Beside the missing versions, it has b's version vector (the
+``claim``), and the dots (ids) of all versions that b stores and has not replaced.  The
+claim tells "deleted" from "never seen".  c decides for each of its versions::
+
+    own     not covered by the claim    b has never seen it             stays
+    kept    covered, and listed         b still has it                  stays
+    k       covered, but not listed     overwritten or deleted at b     removed
+
+A sender chooses a full join if the receiver lacks writes below the sender's floor, the
+vector of the history that it has forgotten.  At the receiver, ``Staging`` creates a
+``Fence`` and adds the dots part by part.  Once all have come, the store hides and then
+deletes each version that the fence ``excludes``.
+
+``test_h11_zombies_go_and_own_writes_stay`` in ``tests/protocol/test_compaction.py``
+plays the case.  See ``docs/internals/protocol/compaction.md``.
 
 Rule: R10, floor and full join.
 """
@@ -31,6 +46,14 @@ class Fence:
     """
     The dots of the sender's live versions in a full join.  They decide which versions
     the receiver removes.
+
+    In the module's example, a wrote ``k``, ``kept`` and the delete as its writes 1 to
+    3, and the seal that compacts ``k`` as write 4.  ``own`` is write 1 of c::
+
+        >>> fence = Fence(claim={"a": 4})
+        >>> fence.add_live({"a": [2]})
+        >>> fence.excludes(("a", 1)), fence.excludes(("a", 2)), fence.excludes(("c", 1))
+        (True, False, False)
 
     Each dot takes eight bytes.
     """

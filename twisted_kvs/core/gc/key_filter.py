@@ -1,6 +1,10 @@
 """
-A Bloom filter of keys, as bytes; it holds the evicted keys whose tombstones were
-dropped.
+A Bloom filter of keys, as bytes.
+
+While a member is away, a cache cannot keep the tombstones of all evictions.  A replica
+adds their keys to a filter before it drops them (``AbsenceCompaction``).  When the
+member returns, ``OutdatedWrites`` asks the filter which of its old writes may have lost
+against such a tombstone.
 
 Rule: R45, eviction.
 """

@@ -1,28 +1,33 @@
 """
-Retired actors: keeps version vectors short by abbreviating the entries of ended
-processes.
+Keeps causal payloads and messages short, however often the nodes have restarted.
 
-Every start of a process that writes adds an actor to the version vectors, and no actor
-can be forgotten: its writes would count as new ones.  So the cluster agrees on lists of
-old actors and gives each list a short name:
+Each start of a node writes under a new identity, an actor, which has its own entry in
+version vectors.  Let one node write ``k`` and restart, a hundred times.  Each later
+write comes after these writes, so its payload, its messages and its commit would carry
+a hundred entries, forever.
 
-* An actor is retired when it writes no more and every member has its last write.
-* A *generation* is a set of retired actors with their last counters.
-* A *marker* stands for all entries of a generation in a vector.  A node writes it only
-  if the reader has confirmed the generation.  The reader expands it again.
+A node cannot just leave the old entries out.  Its own vector would then lack these
+writes, so they would count as new ones.  And a payload would hide that its client
+depends on them, so a node without them would not know that its answer is stale.
 
-If generation ``5f0c...`` retires ``a`` at 7 and ``b`` at 2::
+So the cluster gives a short name to a list of old entries.  An actor is retired when it
+writes no more and every member has its last write.  A generation is a set of retired
+actors with their last counters, and a marker stands for all of them in a vector.  If
+generation ``5f0c...`` retires ``a`` at 7 and ``b`` at 2::
 
     {a: 7, b: 2, c: 4}    is written as    {retired#5f0c...: 1, c: 4}
 
-In memory, such a vector is ``Layered``: it shares the entries of the generation.
+A node writes a marker only if the reader has confirmed the generation, and the reader
+expands it again.  So a hundred restarts cost about as much as two.  If a retired actor
+does write again, vectors list it again, which costs only a few bytes.
 
-A wrong decision to retire costs a few bytes only: if a retired actor does write again,
-vectors list it again.
+``Compactor._retire`` calls ``may_retire`` and ``Retired.retire``, and gossip spreads
+the result.  ``ClientTokens``, ``Messenger`` and ``StoredVectors`` have the vectors of
+payloads, messages and the store packed and unpacked.
 
-Invariants: the name of a generation is computed from the hashes of all its entries, so
-it means the same on every node, for good.  A node never forgets a generation, because
-payloads of clients may name it.
+``test_a_hundred_restarts_cost_no_more_than_two`` in
+``tests/replication/compaction/test_deletes.py`` plays the case.  See
+``docs/internals/protocol/compaction.md``.
 
 Rule: R20, retired actors.
 """
@@ -80,7 +85,14 @@ _decoder = msgspec.msgpack.Decoder(_Encoded)
 
 
 class Retired:
-    """The generations that a node knows; immutable."""
+    """
+    The generations that a node knows; immutable.
+
+    The name of a generation is computed from the hashes of all its entries, so it means
+    the same on every node, for good.  A node never forgets a generation, because
+    payloads of clients may name it.  In memory, an unpacked vector is ``Layered``: it
+    shares the entries of the generation with other vectors.
+    """
 
     def __init__(
         self,
@@ -294,7 +306,7 @@ def may_retire(
     """
     Return the actors that may be retired, with their last counters.
 
-    :param clock: the causal clock, which also covers missing writes.
+    :param clock: the causal clock: all writes that this node has, or has heard of.
     :param writing: the actors under which members write now.
     """
     return {

@@ -53,7 +53,10 @@ def measure(versions: Iterable[tuple[str, int, int]]) -> Usage:
 
 
 def value_bytes(key: str, length: int) -> int:
-    """Return the bytes that a shown value counts for the cap; 0 for a receipt."""
+    """
+    Return the bytes that a shown value counts for the cap.  A receipt, the internal
+    record of a pop, counts 0.
+    """
     return len(key.encode()) + length if length and key[0] != RECEIPTS else 0
 
 

@@ -1,8 +1,14 @@
 """
 The pause that a restore puts on the rules of links, as a cluster stores it.
 
+A link copies keys and moves list elements between a shop and its head office, by rules.
+While a backup is imported, a rule must not run: the import could replace a list to
+which the link has just moved new orders.  ``web/bulk/restores.py`` has that case, and
+begins and ends the pause.
+
 The pause is one key, so it outlasts restarts, and each node sees it.  A write of a link
-checks that key in the same step.  ``web/bulk/restores.py`` begins and ends the pause.
+checks that key atomically with the write (``links/ends/pauses.py``).  The key lists
+scopes.  A scope is a database with a list or prefix, and pauses the rules that use it.
 """
 
 from __future__ import annotations
@@ -19,14 +25,20 @@ PAUSE_PROTOCOL = 11
 """From this protocol version on, all members keep to the pause."""
 PAUSE = f"{RECORDS}pause"
 CHECK = f"{RECORDS}check"
-"""This key gets a new value when a pause ends, so that links compare their ends."""
+"""
+This key gets a new value when a pause ends.  Each link then compares the keys at its
+two ends, and repairs what differs.
+"""
 _TRANSIENT_KINDS = "report", "resume", "cluster", "upload", "piece"
 TRANSIENT = PARTS, PAUSE, CHECK, *(f"{RECORDS}{one}:" for one in _TRANSIENT_KINDS)
-"""The prefixes of the keys that a backup does not bring back.  An old report would show
-a wrong status, an old choice would end a hold that no operator has seen, and a copied
-identity would hide that two shops use one file.  Parts and uploads begin anew."""
+"""
+The prefixes of the keys that a backup does not bring back.  An old report would show a
+wrong status.  An old decision of an operator would resume a held rule that no operator
+has looked at.  A copied identity of a cluster would hide that two shops use one file.
+The transfers of large values (parts and uploads) begin anew.
+"""
 ALL_RULES = "*"
-"""The scope of a restore that has the records of links."""
+"""The scope that pauses all rules, for a restore that writes the state of links."""
 SCOPES_MAX = 100
 """A restore with more scopes pauses all rules: each call of a link reads the pause."""
 

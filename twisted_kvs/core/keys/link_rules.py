@@ -1,9 +1,16 @@
 """
 The rules of a link between two clusters, a shop and its head office.
 
-A rule names a prefix that is mirrored, or a list whose elements are moved.  Each key
-has one owner.  At head office, a shop's own keys have its name and a colon in front,
-unless the rule has a name of its own there.
+A rule names a prefix that is mirrored, or a list whose elements are moved.  Its kind
+gives the direction, as the shop sees it.  For the shop ``shop7``::
+
+    pull price:     head office's keys price:...  are mirrored to  the shop's price:...
+    push sale:      the shop's keys sale:...      are mirrored to  shop7:sale:...
+    send orders     the shop's list orders        is moved to      head office's orders
+    receive jobs    head office's shop7:jobs      is moved to      the shop's jobs
+
+Each key has one owner.  At head office, a shop's own keys have its name and a colon in
+front, unless the rule has a name of its own there.
 """
 
 from __future__ import annotations
@@ -29,7 +36,7 @@ QUEUES, MIRRORS = f"{RECORDS}queue:", f"{RECORDS}mirror:"
 """The prefixes of the records of rules.  The shop's name follows, which is empty in the
 shop itself, then a colon and the rule."""
 PARTS = f"{RECORDS}part:"
-"""Among these keys, the prefix of the large values that are being copied."""
+"""The prefix, below ``RECORDS``, of the large values that are being copied."""
 RULES_MAX, NAME_CHARACTERS_MAX = 32, 100
 """The limits for the rules of a link, and for each prefix or list."""
 MESSAGE_BYTES_MAX = 32 * 2**20
@@ -70,7 +77,7 @@ class Rule(msgspec.Struct, frozen=True):
 
     @property
     def id(self) -> str:
-        """Names the rule in the keys of its records."""
+        """The name of the rule in the keys that hold its state."""
         return f"{self.kind} {self.text}"
 
     def __str__(self) -> str:
@@ -179,8 +186,8 @@ def _parsed(*texts: tuple[str, ...]) -> tuple[Rule, ...]:
 
 def is_record(key: str) -> bool:
     """
-    Whether a stored key holds only the state of a link.  Such a key may grow at the
-    cap; otherwise a full shop could not send its lists.
+    Whether a stored key holds only the state of a link.  Such a key may grow even when
+    the data has reached ``maxmemory``; otherwise a full shop could not send its lists.
     """
     return key.startswith(RECORDS) and not key.startswith(PARTS)
 

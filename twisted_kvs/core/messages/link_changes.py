@@ -36,7 +36,10 @@ class LinkChange(_OfLinks, frozen=True):
     ca: Annotated[str, Meta(max_length=CA_CHARACTERS_MAX)] = ""
     """The certificates that the shops are to trust, as PEM."""
     keep: Literal["shop", "office"] | None = None
-    """For a shop whose setup differs from that of head office: whose is to stay."""
+    """
+    If a shop's rules, addresses or CA differ from what head office has stored for it:
+    which of the two versions stays.
+    """
 
 
 class LinkRemoval(_OfLinks, frozen=True):
@@ -53,7 +56,7 @@ class ChangedLink(Struct, frozen=True):
     changes: list[str]
     """One line each, such as ``add pull offer:``."""
     warnings: list[str]
-    """Why the shop will not follow all of it, as far as head office knows."""
+    """Why the shop will not apply all of these changes, as far as head office knows."""
 
 
 class ChangedLinks(Struct, frozen=True, kw_only=True):

@@ -1,7 +1,8 @@
 """
 The optional parameters of a client's request, grouped by subject.
 
-A forwarded request carries them as one flat map: see ``wire_options.py``.
+A forwarded request carries them as one flat map: see ``wire_options.py``.  A step is
+one Redis command or transaction, which a replica runs atomically.
 
 Rules: R21, batches; R22, repeated requests; R23, the primary; R25, staleness;
 R30, one order for Redis clients; R33, changes of CRDTs; R39, sites; R43, pops;
@@ -48,7 +49,10 @@ class Placement(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Whether the request goes to the primary first, as long as the primary answers, so
     that Redis clients see one order of commands."""
     decided: bool = False
-    """Whether the steps have a condition, so that only the primary runs them."""
+    """
+    Whether the steps have a condition, such as ``SET NX``, so that only the primary
+    runs them.
+    """
     site: str = WHOLE_CLUSTER
     """The site whose primary is meant, or ``WHOLE_CLUSTER``."""
     once: bool = False
@@ -81,7 +85,7 @@ class Attempt(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
 
 class LinkOptions(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """The rights and limits of a link's write, and a link's questions about room."""
+    """The rights and limits of a link's write, and its questions about free space."""
 
     is_owner: bool = False
     """Whether the request may write the keys that belong to a link: it comes from that
@@ -124,7 +128,11 @@ class RequestOptions(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     origin: Name | None = None
     """For steps that may pop: the client's node, which confirms the pops."""
     early: WireVector | None = None
-    """``unsettled`` if the request ``accepts_early``, and else None, as on the wire."""
+    """
+    None if the primary must commit before it answers.  Otherwise it may answer early,
+    and this vector has the writes that clients have already seen in such answers.  Read
+    it by ``accepts_early`` and ``unsettled``.
+    """
     read: ReadOptions = ReadOptions()
     placement: Placement = Placement()
     attempt: Attempt = Attempt()

@@ -1,5 +1,8 @@
 """
-What a node of head office tells the primary about the quota of a shop.
+The quota of a shop, as a node of head office sends it to the primary.
+
+A quota limits the bytes that one shop's link may store at head office.  It travels with
+each write of that link, and the primary checks it.
 
 Rule: R45, eviction.
 """
@@ -27,7 +30,9 @@ class Quota(Struct, frozen=True, array_like=True):
     bytes_max: int
     """0 if the shop has no quota, and is only measured."""
     holdings: tuple[Holding, ...]
-    """A write goes to the first one."""
+    """
+    The keys of each rule of the shop.  The write at hand goes to the first holding.
+    """
     replaces: Holding | None = None
     """For a part of a large value: the old value, whose size the parts may add."""
 
@@ -45,7 +50,7 @@ class UsageQuestion(Struct, frozen=True, array_like=True):
 
     quotas: tuple[Quota, ...]
     age_max_s: float
-    """An older count is renewed, if the primary has time for that."""
+    """The primary counts again if its count is older than this, and if it has time."""
 
 
 class ShopUsage(Struct, frozen=True, array_like=True):

@@ -1,6 +1,8 @@
 """
 Shortens the version vectors in peer messages by markers, and expands them again.
-A marker stands for a generation, a named list of actors that write no more.
+A marker stands for a generation, a named list of actors that write no more.  Without
+markers, each restart of a node would lengthen all later messages; see
+``core/gc/retired_actors.py``.  ``Messenger`` calls ``shrink`` and ``grow``.
 
 A message has a marker only if its receiver is believed to know the generation.  Markers
 are expanded before a received message is used.  Only a client's causal payload can keep

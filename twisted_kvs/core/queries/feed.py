@@ -1,18 +1,35 @@
 """
-The change feed: which keys have changed since a reader's checkpoint.
+The change feed: lets a reader keep a copy of the keys, and resume at any replica.
 
-A node keeps nothing for a reader that is away.  Each answer is a batch of changed keys,
-called a page (``FeedPage``).  It shows the current durable state, and its checkpoint
-says what the reader has then received.  Any node whose version vector covers the
-checkpoint can continue from there.
+A reader of ``GET /v1/watch`` cannot resume at a position in a log: replicas get writes
+in different orders, and keep no overwritten values.  So its checkpoint has a version
+vector, ``done``.  Each answer, a page, has keys with writes above ``done``, each in its
+current durable state.  A node keeps nothing for a reader that is away.
 
-A feed begins with a listing of all keys, in their order.  Then the feed scans the
-changes again and again.  Each scan reports the changed keys in the order of dots, up to
-the version vector (VV) that the node had when the scan began.
+``done`` alone is not enough, because the current state may be newer::
 
-Invariant: once the checkpoint's vector ``done`` covers a change, the reader has been
-told a state of its key that includes the change.  So when ``done`` covers VV, the copy
-of the reader is what the node shows.
+    node 1 writes b = 1, node 2 writes b = 2.  Node 1 has both, node 3 only the first.
+    A page at node 1 has room for one change:    done = {1: 1}, but it shows b = 2
+    The reader moves to node 3, which has all of done and shows b = 1.
+
+Node 3 would call the reader up to date, although the reader's copy differs from its
+own.  So the checkpoint also has ``seen``, the version vector (VV) of the node that made
+the page.  Node 3 ``lacks`` a write of ``seen``, and must pull it first.  If it cannot,
+the page begins with ``reset``: the reader discards its copy, and gets all keys again.
+So does a reader that may have missed deletes of which no record is left.
+
+A new feed also begins with a listing of all keys, in their order.  Then it scans the
+changes again and again.  Each scan goes by actor and counter, up to the VV that the
+node had when the scan began, so a busy writer cannot hold back the other changes.
+
+Invariant: once ``done`` covers a change, the reader has been told a state of its key
+that includes the change.  So when ``done`` covers VV, the copy of the reader is what
+the node shows.
+
+``Watches`` in ``requests/feed/watching.py`` creates a ``Feed`` for a request, and calls
+``read`` for each page.  ``test_page_may_show_more_than_its_checkpoint`` in
+``tests/core/queries/test_feed.py`` plays the case.  All cases:
+``docs/internals/protocol/requests.md``.
 
 Rules: R15, roles; R26, feed; R28, lost writes; R35, databases and other keys;
 R47, pages; R50, consumer groups.
@@ -70,7 +87,11 @@ class FeedPage(NamedTuple):
     """For the reader's causal payload: covers every version examined and its past, also
     for keys without a value."""
     written_pages: Mapping[str, list[str]]
-    """If the feed ``names_pages``: the written rows of each collection in pages."""
+    """
+    If the feed ``names_pages``: for each large collection, the internal keys of its
+    written pages.  These are the pieces in which the store keeps its items, not pages
+    of the feed.
+    """
 
 
 class FeedCursor(NamedTuple):
@@ -210,7 +231,7 @@ class Feed:
 
     def read(self, antichains: PendingSiblings, durable: Frontier) -> FeedPage:
         """
-        Return the next page, read in this turn.  Call this only at a replica that has
+        Return the next page, read at one instant.  Call this only at a replica that has
         caught up.
         """
         vv, since = durable.vv, self._since
@@ -316,8 +337,8 @@ class Feed:
 
     def _is_changed_by(self, row: str, dot: Dot, heads: Antichain) -> bool:
         """
-        Whether the write of a row may change a large value although no write of the
-        value's own key (its head) follows.
+        Whether the write of a row, an internal key with a part of a large value, may
+        change that value although no write of the value's own key (its head) follows.
         """
         # A page of a collection may arrive after another actor's head has replaced the
         # head that was written with it.

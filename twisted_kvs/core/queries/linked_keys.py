@@ -2,9 +2,14 @@
 Knows which keys belong to links: these are never evicted or flushed, and only their
 owner may write them.
 
+A link connects a shop, a cluster of its own, to its head office.  If a shop pulls the
+prefix ``price:``, head office owns those keys.  A ``SET price:1`` in the shop would
+make the copy differ without head office's knowledge, so ``refusal`` returns an error
+for it.
+
 Head office stores the rules of each shop, and its replicas read them from the store.  A
-shop's node has the rules of its file in its settings.  When head office changes them,
-the shop stores the new ones in the same way, without a name.
+shop's node has the rules of its link file in its settings.  When head office changes
+them, the shop stores the new ones as head office does, but under an empty shop name.
 """
 
 from __future__ import annotations
@@ -105,7 +110,8 @@ class LinkedKeys:
                     self._add(listed, rules.name)
                     has_shops = True
                 elif rules.name:
-                    # If its record were evicted or flushed, its file would work again.
+                    # Protect the record of a removed shop.  If it were evicted or
+                    # flushed, that shop's link file would work again.
                     self._add_prefix(0, RECORDS.encode(), "")
                 elif self.own and rules.file_id == self.file_id:
                     self.own = LinkRules.of(self.own.name, rules.rules())
@@ -146,7 +152,10 @@ class LinkedKeys:
         return db_and_name in self._lists or bool(self._reasons(*db_and_name))
 
     def written_scope(self, key: str) -> str:
-        """Return the scope of a queue's list or a mirror's target; else empty."""
+        """
+        Return the database and name of the linked list that a key is, or of the prefix
+        under which a mirror writes it; else an empty string.
+        """
         db, name = database_and_name(key)
         if (db, name) in self._lists:
             return scope_of(db, name)

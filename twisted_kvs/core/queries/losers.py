@@ -1,5 +1,10 @@
 """
-Finds the writes that lose where concurrent versions meet.
+Finds the writes that have lost a conflict, for the list that operators read.
+
+Last writer wins hides a write without an error to any client.  When a key gets
+siblings, ``Conflicts`` in ``requests/status/conflicts.py`` calls ``lost_versions`` for
+whole values, and ``lost_items`` for fields and scores within a merged CRDT.  Changes
+that merge, such as two increments, are no loss.
 
 Rules: R5, winner; R21, batches; R31, renewals; R32, join.
 """
@@ -56,8 +61,8 @@ def lost_versions(siblings: Antichain, won: Version) -> Iterator[Loss]:
 
 def _has_replaced(won: Version, plain: bytes) -> bool:
     """
-    Whether a joined CRDT lacks a plain value.  The join drops a plain value as seen by
-    any later write.
+    Whether a plain value is missing from the CRDT that its siblings merge into.  The
+    merge treats a plain value as overwritten by any later write.
     """
     entries = State.of(won.value).cell(ONLY).entries if merges(won.value) else None
     return entries is not None and plain not in [one[TAG_BYTES:] for one in entries]
