@@ -1,6 +1,6 @@
 """
 Finds the elements that a merge has put into a part of a list that a client has already
-read.  Commands with an index from that read must not destroy these elements (R49).
+read.  Commands with an index from that read must not destroy these elements.
 
 Such an element has arrived late for that read: the read has not seen it, and the
 element's writer lacked a change of the list that the read has seen.  So without
@@ -104,7 +104,7 @@ def _horizons(sequence: SequenceReader, history: History) -> Horizons:
     """Return which changes a list has seen, even if their elements are gone."""
     seen = {w: stamp + 1 for w, stamp in history.seen.items() if is_process(w)}
     # If the history has pruned writers, take them from the elements, which still name
-    # them (R34).
+    # them.
     return (sequence.horizons() if history.horizon else {}) | history.lanes | seen
 
 

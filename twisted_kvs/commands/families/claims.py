@@ -1,5 +1,5 @@
 """
-The Redis commands for pending entries: XPENDING, XCLAIM and XAUTOCLAIM (R50).
+The Redis commands for pending entries: XPENDING, XCLAIM and XAUTOCLAIM.
 
 Rule: R50, consumer groups.
 """

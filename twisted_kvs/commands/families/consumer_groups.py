@@ -1,9 +1,9 @@
 """
 The Redis commands that make consumer groups and read through them: XGROUP, XREADGROUP
-and XACK (R50).
+and XACK.
 
 Any command that changes which consumer gets an entry is treated like a pop: only the
-primary of the cluster runs it (R43).  If the command changes nothing, the primary of
+primary of the cluster runs it.  If the command changes nothing, the primary of
 the client's site answers it.
 
 Rules: R43, pops; R50, consumer groups.

@@ -23,7 +23,7 @@ def _text(draft: ItemsDraft, name: bytes) -> bytes:
 def _add(
     draft: ItemsDraft, name: bytes, amount: int, error: str, id_offset: int | None
 ) -> int:
-    """:param id_offset: if given, round the sum up to an id of this node (R48)."""
+    """:param id_offset: if given, round the sum up to an id of this node."""
     before = integer(_text(draft, name), error)
     total = before + amount
     if id_offset is not None:

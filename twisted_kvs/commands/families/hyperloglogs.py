@@ -1,5 +1,5 @@
 """
-The Redis commands for HyperLogLogs: strings whose concurrent changes merge (R32).
+The Redis commands for HyperLogLogs: strings whose concurrent changes merge.
 
 Rule: R32, join.
 """

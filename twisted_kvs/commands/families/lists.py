@@ -1,5 +1,5 @@
 """
-The Redis commands for lists, except pops and moves, which ``pops.py`` has (R42).
+The Redis commands for lists, except pops and moves, which ``pops.py`` has.
 
 Rules: R42, sequences and rows; R49, late elements.
 """

@@ -1,5 +1,5 @@
 """
-The Redis commands that take elements for one client: pops and moves (R43, R44).
+The Redis commands that take elements for one client: pops and moves.
 
 A blocking form raises ``WouldBlock`` if it finds nothing, unless it runs in a
 transaction or script.

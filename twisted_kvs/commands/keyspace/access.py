@@ -28,7 +28,7 @@ from .receipts import MustLeaveSite
 
 class NeedsMajority(Exception):
     """
-    A step has met a majority key, but its request is not confirmed by a majority (R53).
+    A step has met a majority key, but its request is not confirmed by a majority.
     """
 
 
@@ -55,7 +55,7 @@ class Access(Struct, gc=False):
 
     def note_command(self, command: Command[Any, Any]) -> None:
         """
-        Note a command that may add data at the cap (R45).  As in Redis, a script goes
+        Note a command that may add data at the cap.  As in Redis, a script goes
         on once it has begun to write, so that workers can drain a full queue.
         """
         rules = self._context.writes
@@ -99,7 +99,7 @@ class Access(Struct, gc=False):
         Check that the access token and the links allow a key, and that the key belongs
         to this group (shard).
 
-        :raises MustLeaveSite: for an ordered key that a script has not declared (R48).
+        :raises MustLeaveSite: for an ordered key that a script has not declared.
         :raises NeedsMajority: for a majority key that a script has not declared.
         """
         if self.token is not None:
@@ -133,7 +133,7 @@ class Access(Struct, gc=False):
         """
         Raise ``Unanswered`` if another replica may have run this request already.
 
-        Call this before a change that is not idempotent, such as an increment (R33).
+        Call this before a change that is not idempotent, such as an increment.
         """
         if self._context.writes.is_repeat:
             raise Unanswered(MAYBE_EXECUTED)
@@ -155,7 +155,7 @@ class Access(Struct, gc=False):
         return offset
 
     def check_renewal(self, version: Version) -> None:
-        """Raise ``NotServing`` if a new TTL might revive a deleted value (R31)."""
+        """Raise ``NotServing`` if a new TTL might revive a deleted value."""
         if not self._context.writes.may_renew(version):
             raise NotServing(
                 "this node reaches no replica that serves, so the value may have "

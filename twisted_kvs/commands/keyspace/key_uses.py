@@ -1,5 +1,5 @@
 """
-Tells eviction by LRU which keys the commands use (R45).
+Tells eviction by LRU which keys the commands use.
 
 Rule: R45, eviction.
 """

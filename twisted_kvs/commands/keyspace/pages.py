@@ -1,7 +1,7 @@
 """
 Reads and changes a large hash, set or sorted set.  Its key holds only a small record,
 the head.  Its items are in pages: internal keys that form a tree.  A summary in memory
-has its size and order (R47).
+has its size and order.
 
 Rules: R31, renewals; R36, pub/sub and keyspace notifications; R47, pages;
 R63, TTLs of fields.
@@ -350,9 +350,9 @@ class PagedDraft(PagedItems):
     def _record_in_head(self, *, adds: bool) -> None:
         """
         Write a new timestamp into the head.  This tells a change of items from a change
-        of only the TTL (R36).
+        of only the TTL.
         """
-        # A renewal that also moves pages keeps the timestamp of its version (R31).
+        # A renewal that also moves pages keeps the timestamp of its version.
         self.draft.put_timestamp(self.trees[0], {ADDED: b""} if adds else {})
 
     def _set_pages(self, path: str, pages: list[State]) -> None:

@@ -1,5 +1,5 @@
 """
-Receipts: a pop stores what it has taken, until its client has got the reply (R43).
+Receipts: a pop stores what it has taken, until its client has got the reply.
 
 The client's node confirms the receipt when it has sent the reply.  If no confirmation
 comes, the primary puts the elements back.  So an unanswered pop loses nothing.
@@ -90,7 +90,7 @@ class Pops(msgspec.Struct, gc=False):
     def must_queue(self, key: str) -> bool:
         """
         Return whether a blocking pop must wait although the key has elements, because
-        other blocked clients are ahead of it (R44).
+        other blocked clients are ahead of it.
         """
         room = self._context.pops.room
         return bool(self.wait and room and room.defers(key, self.wait))

@@ -26,7 +26,7 @@ class Scripts(Struct, gc=False):
     meter: Meter
     messages: list[Reply] = []
     """What the scripts have published: channel, text, channel, and so on.  The client's
-    node sends the messages when the step has ended (R36)."""
+    node sends the messages when the step has ended."""
     since_s: float | None = None
     """``Lua.spent_s`` when the first script began; the CPU limit counts from there."""
     sources: dict[bytes, bytes] = {}

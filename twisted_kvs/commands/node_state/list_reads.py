@@ -1,6 +1,6 @@
 """
 Keeps the ``ListRead`` records of recent reads, so that a trim can spare the elements
-that those reads have not seen (R49).  ``late_elements.py`` makes and uses the records.
+that those reads have not seen.  ``late_elements.py`` makes and uses the records.
 
 The replica that runs a read keeps its record.  The client's node keeps the record, too,
 and sends it along with later commands.  So a record survives if the primary changes, or

@@ -1,5 +1,5 @@
 """
-A primary's queue of the blocked Redis clients of all nodes (R44).
+A primary's queue of the blocked Redis clients of all nodes.
 
 The primary keeps each blocking command that has found nothing, and runs it again right
 after a command has written one of its keys.  The client's node retries the command at

@@ -1,6 +1,6 @@
 """
-The settings that choose keys: ``KVS_ID_KEYS``, ``KVS_ORDERED_KEYS`` (R48) and
-``KVS_MAJORITY_KEYS`` (R53).
+The settings that choose keys: ``KVS_ID_KEYS``, ``KVS_ORDERED_KEYS`` and
+``KVS_MAJORITY_KEYS``.
 
 Each pattern is a Redis glob, which applies to all databases, or ``DATABASE/GLOB``.
 

@@ -1,5 +1,5 @@
 """
-The ``Catalog`` of all libraries of functions, as the value of one internal key (R61).
+The ``Catalog`` of all libraries of functions, as the value of one internal key.
 
 It is a CRDT: a map in which the latest record of each library wins, even if it is a
 deletion.  So siblings, and the catalogs of several groups, merge in any order.

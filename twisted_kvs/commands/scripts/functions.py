@@ -36,7 +36,7 @@ def function(keyspace: Keyspace, args: Args) -> Reply:
 
     The first argument is a flag, and the arguments of FUNCTION follow.  The flag says
     that another group (shard) may have made this change already.  Repeating the change
-    is then no error (R61).
+    is then no error.
     """
     may_repeat, word = bool(args.integer()), args.take()
     try:

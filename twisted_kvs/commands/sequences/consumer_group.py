@@ -1,5 +1,5 @@
 """
-A consumer group as a command sees it: its cursor, consumers and pending entries (R50).
+A consumer group as a command sees it: its cursor, consumers and pending entries.
 
 The first pending entries of a stream are items of its head, the value under its key, so
 a delivery and its acknowledgement write one key each.  Each further pending entry, and

@@ -1,5 +1,5 @@
 """
-Reads the consumer groups of a stream chunk by chunk, for an export (R50).
+Reads the consumer groups of a stream chunk by chunk, for an export.
 
 An export reads the entries first, then the last delivered id of a group, then its
 pending entries.  An entry only moves from undelivered to pending to acknowledged, so in
