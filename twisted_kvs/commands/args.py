@@ -1,9 +1,9 @@
 """
 Parses the arguments of a Redis command.
 
-Each argument that a parser takes is charged to the step's CPU meter, so no loop over
-options stalls the node.  A parser that uses ``rest`` must charge for the arguments
-itself.
+Each argument that a parser takes is charged to the command's estimate of its work
+(``meter.py``), so no loop over options stalls the node.  A parser that uses ``rest``
+must charge for the arguments itself.
 """
 
 from __future__ import annotations

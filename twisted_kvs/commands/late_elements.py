@@ -1,10 +1,32 @@
 """
-Finds the elements that a merge has put into a part of a list that a client has already
-read.  Commands with an index from that read must not destroy these elements.
+Keeps ``LTRIM`` and ``LSET`` from destroying list elements that their client never saw.
 
-Such an element has arrived late for that read: the read has not seen it, and the
-element's writer lacked a change of the list that the read has seen.  So without
-concurrent writes no element is late.
+Many consumers read a list with ``LRANGE``, do the jobs, and then cut off that many
+elements with ``LTRIM``.  In Redis that is safe, because new jobs arrive only at the
+end.  Here a list is sorted by the time of each push, so the pushes from the other side
+of a partition are merged into its middle::
+
+    one side pushes            a   b   c
+    the other side pushes        A   B   C     its consumer reads A B C
+    the partition heals        a A b B c C
+    LTRIM jobs 3 -1                  B c C     a and b are lost, and never ran
+
+We call ``a``, ``b`` and ``c`` late for that read.  The trim must spare them::
+
+    LTRIM jobs 3 -1            a   b B c C     only A goes; B and C run twice
+
+A job that runs twice is allowed after a partition, and a lost job is not.  The trim
+could skip the late elements when it counts, and remove exactly ``A B C``.  But if a
+client has computed its index from ``LLEN``, that would remove elements that must stay.
+
+``LRANGE`` and the other reads by index call ``note_read``, which records what the read
+has seen in a ``ListRead``; ``node_state/list_reads.py`` shows one.  ``LTRIM`` then
+calls ``late_for_trim``, and ``LSET`` calls ``element_as_read``.  Both look for elements
+that the read has not seen, and whose writer lacked a change that the read has seen.
+Without concurrent writes there are none, so both commands then work as in Redis.
+
+The example is ``test_on_either_side`` in ``tests/resp/test_late_elements.py``.
+All cases: ``docs/internals/protocol/queues.md``.
 
 Rules: R34, garbage collection in CRDTs; R49, late elements.
 """
@@ -30,18 +52,35 @@ from .node_state.list_reads import (
 from .sequences.sequence import SequenceDraft, SequenceReader
 from .sequences.tracks import Element
 
+# Horizons have two kinds of keys, which differ in length.  A key of this length is a
+# writer's id, and its horizon is a timestamp: a short list keeps its elements inside
+# its value, by time.  Any other key is a lane, the numbered elements that one writer
+# has pushed to a long list, and its horizon is such a number.
 _WRITER_BYTES = TAG_BYTES - STAMP_BYTES
 
 
 def note_read(keyspace: Keyspace, sequence: SequenceReader, count: int) -> None:
-    """Record that a client has read ``count`` elements, or learned an index."""
+    """
+    Record that a client has read ``count`` elements, or learned an index.
+
+    The new record replaces the last one, but elements that were late stay late.  In the
+    example, a dashboard may read ``a A b B c C`` after the heal.  We cannot tell its
+    read from that of the consumer, which still has not seen ``a`` and ``b``.
+
+    A record does not list elements, because there may be millions.  It has
+
+    * the horizons: for each writer, its first element that the read has not seen;
+    * the reach: how far out the ends of the list were.  Lists grow outwards, so a push
+      that came after the read lies beyond the reach, and is not late.
+    """
     reads, key = keyspace.list_reads, sequence.key
     if reads is None or not count:
         return
     history, dots = keyspace.history(key)
     horizons = _horizons(sequence, history)
     reach, total = outermost(sequence.edges()), count
-    # Count elements whose rows are missing as late: the read has left them out.
+    # A replica may know of elements whose contents have not arrived yet.  The read has
+    # left them out, so they are late, too.
     late = [{name: (start, stop)} for name, start, stop in sequence.missing]
     for known in reads.find(key):
         # The first read after a trim begins the consumer's next round.
@@ -62,7 +101,14 @@ def note_read(keyspace: Keyspace, sequence: SequenceReader, count: int) -> None:
 def late_for_trim(
     reads: RequestReads | None, sequence: SequenceDraft, count: int
 ) -> Ranges:
-    """Return what a trim of ``count`` elements must spare, and record the trim."""
+    """
+    Return the elements that a trim of ``count`` elements must keep; record the trim.
+
+    The record lasts until as many elements were trimmed as read.  After that nothing is
+    spared, or a list that is trimmed but never read again would keep them for ever.
+
+    :param reads: None on a node without peers, where nothing is ever merged.
+    """
     if reads is None or not (records := reads.find(sequence.key)):
         return {}
     record, history = records[-1], sequence.draft.state.history
@@ -92,7 +138,11 @@ def late_for_trim(
 def element_as_read(
     reads: RequestReads | None, sequence: SequenceDraft, index: int
 ) -> Element | None:
-    """Return the element at an index, skipping elements late for the last read."""
+    """
+    Return the element that had this index when the client read the list.
+
+    In the example, ``LSET jobs 1 x`` after the heal changes ``B``, and not ``A``.
+    """
     if reads is not None and (records := reads.find(sequence.key)):
         last, history = records[-1], sequence.draft.state.history
         if not last.is_trimmed and (late := _late(reads, sequence, history, last)):
@@ -101,17 +151,17 @@ def element_as_read(
 
 
 def _horizons(sequence: SequenceReader, history: History) -> Horizons:
-    """Return which changes a list has seen, even if their elements are gone."""
+    """Return the horizons of a read of this list; they cover popped elements, too."""
     seen = {w: stamp + 1 for w, stamp in history.seen.items() if is_process(w)}
-    # If the history has pruned writers, take them from the elements, which still name
-    # them.
+    # To stay small, a history forgets old writers; ``history.horizon`` is then above 0.
+    # Their elements still name them, so take their horizons from there.
     return (sequence.horizons() if history.horizon else {}) | history.lanes | seen
 
 
 def _late(
     reads: RequestReads, sequence: SequenceReader, history: History, record: ListRead
 ) -> Ranges:
-    """Return the elements that are late for the last read in a ``ListRead``."""
+    """Return the elements that have arrived late for the last read of ``record``."""
     horizons, reach = record.latest, record.reach
     late, inline = sequence.unseen(horizons, reach)
     # On a replica that is behind, all these elements are late: it has made or received
@@ -143,10 +193,15 @@ def _was_concurrent(position: bytes, horizons: Horizons, reach: int) -> bool:
 
 
 def _is_behind(reads: RequestReads, history: History, record: ListRead) -> bool:
-    """Return whether this replica lacks changes that a read has seen."""
+    """
+    Return whether this replica lacks changes that a read has seen.
+
+    That can happen if the read ran at the old primary, and the trim runs at the new
+    one.
+    """
     is_own = record.dots is None and record.replica == reads.me
-    # Check the dots first, because a list that was deleted and compacted has lost its
-    # history.
+    # Check the dots (the ids of the writes that the read has seen) first, because a
+    # list that was deleted and compacted has lost its history.
     if is_own or reads.has_received(record.dots):
         return False
     return not all(

@@ -1,16 +1,25 @@
 """
-Reads the changed pages of a large collection, and writes them into a copy of it.
+Lets a link send one change of a large collection without sending the whole collection.
 
-Head office has 100,000 prices in one hash, and runs ``HSET prices tea 3``.  The change
-feed only names the key, so each shop would get 700 kB for one price.  A *patch* has
-only the page that holds ``tea``.
+A link mirrors keys between two clusters, such as a head office and a shop.  Head office
+has 100,000 prices in one hash, and runs ``HSET prices tea 3``.  The change feed only
+names the key, so each shop would get 700 kB for one price.  A large collection is
+stored in pages of some dozen items, and a patch has only the page that holds ``tea``.
 
-Two clusters divide the same collection into different pages.  But the *position* of an
-item, a hash of its name, is the same everywhere, and each page holds one *span* of
-positions.  So a patch says: "in these spans, the collection has exactly these items".
+The shop cannot just store that page, because two clusters divide the same collection
+into different pages.  But the position of an item, a hash of its name, is the same
+everywhere, and each page holds one span of positions.  So a patch says: "in these
+spans, the collection has exactly these items".  The shop writes the items that differ,
+and removes its other items in those spans.
 
-Patches are enough only while the collection keeps its *shape*, which is the trees of
-its pages.  ``DEL``, ``RENAME`` or a merge can drop a whole tree without writing a page.
+Patches are enough only while the collection keeps its shape, which is the trees of its
+pages.  ``DEL``, ``RENAME`` or a merge can drop a whole tree without writing a page.
+
+At the source, ``requests/local/queries.py`` calls ``changed_pages`` for the change
+feed.  At the copy, ``links/ends/updates.py`` sends ``KVS.PATCH``, which runs ``patch``.
+
+``test_each_kind_of_change`` in ``tests/links/test_patches.py`` plays such changes on a
+hash of 3,000 fields.  The rule for the feed: ``docs/internals/protocol/requests.md``.
 
 Rules: R26, feed; R47, pages; R63, TTLs of fields.
 """
@@ -59,12 +68,15 @@ class Patch(NamedTuple):
 
     kind: ValueKind
     spans: list[Span]
-    """Sorted, and apart from each other."""
+    """The ranges of positions; they are sorted, and apart from each other."""
     items: Items
     field_expiries: Expiries
     expires: int
     may_grow: bool = True
-    """Whether to write new and longer items; a full cluster takes only the rest."""
+    """
+    Whether to write new and longer items.  A full cluster applies only the other
+    changes.
+    """
 
     def pack(self) -> bytes:
         return encode((self.kind.value, *self[1:]))

@@ -3,8 +3,8 @@ The Redis commands that make consumer groups and read through them: XGROUP, XREA
 and XACK.
 
 Any command that changes which consumer gets an entry is treated like a pop: only the
-primary of the cluster runs it.  If the command changes nothing, the primary of
-the client's site answers it.
+primary of the cluster runs it, or two sites would deliver the same entry.  If the
+command changes nothing, the primary of the client's site answers it.
 
 Rules: R43, pops; R50, consumer groups.
 """
@@ -234,6 +234,8 @@ def _deliver(
     acks_and_count: tuple[bool, int],
 ) -> list[Reply]:
     """
+    Give a consumer the entries that its group has yet to deliver.
+
     :param acks_and_count: whether the entries become pending, and how many at most.
     """
     (acks, count), entries, size = acks_and_count, [], 0
@@ -268,7 +270,11 @@ def _deliver_again(
     consumer: bytes,
     start_and_count: tuple[int, int],
 ) -> list[Reply]:
-    """:param start_and_count: the id after which to begin, and how many at most."""
+    """
+    Give a consumer its own pending entries again.
+
+    :param start_and_count: the id after which to begin, and how many at most.
+    """
     (start, count), replies = start_and_count, list[Reply]()
     note_consumer(keyspace, group, consumer, is_active=False)
     consumer_pending = group.pending(start + 1, consumer) if start < ID_MAX else ()

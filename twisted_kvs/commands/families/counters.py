@@ -1,5 +1,24 @@
 """
-The Redis commands that increment a counter or a hash field (PN-counter CRDTs).
+The Redis commands that increment a counter or a hash field, and make unique ids.
+
+A counter is a CRDT, so concurrent increments add up.  But their replies can be equal.
+Queue libraries such as Bull take the reply to ``INCR`` as the id of a new job.  If a
+client at each of two sites sends ``INCR a:id``, both may get 1, and one job overwrites
+the other.  To send all increments to one primary is not enough: in a partition each
+side has its own.
+
+So each node has its own remainder modulo ``ID_STEP``, which is 1,000.  For a key in
+``KVS_ID_KEYS``, a node rounds the sum up to the next number with its remainder::
+
+    the node with remainder 805    INCR a:id, three times:    805  1805  2805
+    the node with remainder 609    INCR a:id, three times:    609  1609  2609
+
+No two nodes return the same number, and the numbers of each node grow.  ``incr`` and
+``hincrby`` ask ``Access.id_offset`` for the remainder.  Other keys, decrements and
+decimal increments count as in Redis.  ``commands/table.py`` lists the commands.
+
+The example is ``test_connected_cut_and_healed`` in ``tests/resp/test_site_keys.py``.
+All cases: ``docs/internals/protocol/sites.md``.
 
 Rule: R48, ordered keys and ids.
 """
@@ -23,7 +42,12 @@ def _text(draft: ItemsDraft, name: bytes) -> bytes:
 def _add(
     draft: ItemsDraft, name: bytes, amount: int, error: str, id_offset: int | None
 ) -> int:
-    """:param id_offset: if given, round the sum up to an id of this node."""
+    """
+    Add to a counter or field, and return the sum.
+
+    :param id_offset: if given, round the sum up to the next number that has this
+        remainder modulo ``ID_STEP``.
+    """
     before = integer(_text(draft, name), error)
     total = before + amount
     if id_offset is not None:

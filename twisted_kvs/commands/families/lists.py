@@ -105,8 +105,11 @@ def lset(keyspace: Keyspace, args: Args) -> Reply:
 
 def _check_repush(keyspace: Keyspace) -> None:
     """
-    Raise an error if another replica might also rewrite the list: the merge would then
-    have each element twice.
+    Check that this node may push all elements anew, as LSET and LINSERT do when they
+    find no room.
+
+    Raise an error if another replica might do the same: the merge would then have each
+    element twice.
     """
     keyspace.access.check_first_run()
     keyspace.pops.check_may_pop()
@@ -147,8 +150,8 @@ def lrem(keyspace: Keyspace, args: Args) -> Reply:
 
 def ltrim(keyspace: Keyspace, args: Args) -> Reply:
     """
-    LTRIM: keep only the elements between two indexes, and the elements that a merge has
-    added since the list was read (late elements, R49).
+    LTRIM: keep only the elements between two indexes.  Also keep the elements that a
+    merge has added since the list was read, because the client has not seen them.
     """
     key, first, last = args.key(), args.integer(), args.integer()
     if not (first == 0 <= last or first <= last == -1):

@@ -1,8 +1,9 @@
 """
 The Redis commands that take elements for one client: pops and moves.
 
-A blocking form raises ``WouldBlock`` if it finds nothing, unless it runs in a
-transaction or script.
+A pop stores what it has taken in a receipt, so that the primary can put it back if the
+reply is lost (``keyspace/receipts.py``).  A blocking form raises ``WouldBlock`` if it
+finds nothing, unless it runs in a transaction or script (``node_state/waiting.py``).
 
 Rules: R43, pops; R44, blocked clients.
 """

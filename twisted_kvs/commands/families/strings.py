@@ -63,7 +63,10 @@ def set_(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def needs_of_set(words: Sequence[bytes]) -> StepKind:
-    """Return whether a SET is a blind write, or a conditional one for the primary."""
+    """
+    Return whether a SET writes whatever the key holds, or is a conditional write that
+    the primary must decide.
+    """
     is_blind = _READING_OPTIONS.isdisjoint(map(bytes.upper, words[2:]))
     return StepKind.WRITES if is_blind else StepKind.DECISION
 

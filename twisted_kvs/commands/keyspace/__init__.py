@@ -1,1 +1,1 @@
-"""The keys as one step sees them, and what that step may do with them."""
+"""The keys as one command, transaction or script sees them, and what it may do."""

@@ -1,5 +1,28 @@
 """
-Checks whether a step may run a command, and use a key, at this node.
+Stops a command or script as soon as it does something that it may not do at this node.
+
+Take a cluster with two sites and ``KVS_ORDERED_KEYS=n``, so that the primary of the
+whole cluster must run all commands for the key ``n``.  A client at each site sends::
+
+    EVAL "return redis.call('INCR', 'n')" 0
+
+The client's node routes a command by the keys that it names, and this script names
+none.  So each site's own primary would run it, and both clients could get the number 1.
+No check before the script runs is enough, because only the running script shows which
+keys it uses.
+
+So the ``Keyspace`` calls ``Access.check_key`` for each key that a step (a command,
+transaction or script) reads or writes.  At a site's own primary, ``n`` raises
+``MustLeaveSite``.  The step writes nothing, and the client's node sends it to the
+cluster's primary.  The two clients get 1 and 2.  The same check enforces access tokens,
+majority keys, the keys that a link owns, and the keys of this group (shard).
+
+Other checks depend on what a command turns out to do.  ``Keyspace.finish`` calls
+``check_room``, a change of a TTL calls ``check_renewal``, and a command that must not
+run twice calls ``check_first_run``.
+
+The example is in ``test_scripts_and_transactions`` in ``tests/resp/test_site_keys.py``.
+The rule for ordered keys: ``docs/internals/protocol/sites.md``.
 
 Rules: R31, renewals; R33, changes of CRDTs; R45, eviction; R48, ordered keys and ids;
 R53, majority keys.
@@ -28,12 +51,13 @@ from .receipts import MustLeaveSite
 
 class NeedsMajority(Exception):
     """
-    A step has met a majority key, but its request is not confirmed by a majority.
+    A step has met a key of ``KVS_MAJORITY_KEYS``, but no majority of the members has
+    confirmed its request.
     """
 
 
 class Access(Struct, gc=False):
-    """What one step may do.  Each check raises a ``KVSError`` that ends the step."""
+    """What one step may do.  A check that fails raises an error that ends the step."""
 
     _context: StepContext
     token: AccessToken | None
@@ -41,8 +65,10 @@ class Access(Struct, gc=False):
     _is_owner: bool
     """Whether the step may write the keys that belong to a link."""
     needs_room: bool = False
-    """Whether a command that may add data has run at the cap (``maxmemory``), or for a
-    mirror or a quota."""
+    """
+    Whether a command that may add data has run while growth is limited: at the cap
+    (``maxmemory``), in a link's mirror of keys, or under the quota of a shop.
+    """
     _is_in_script: bool = False
     _script_has_written: bool = False
     """Whether the running script has called a command that writes."""
@@ -133,15 +159,17 @@ class Access(Struct, gc=False):
         """
         Raise ``Unanswered`` if another replica may have run this request already.
 
-        Call this before a change that is not idempotent, such as an increment.
+        Call this before a change that is not idempotent.  If the primary stores ``INCR
+        n`` and dies before it answers, the next primary gets a retry.  To run it would
+        count twice once the old primary returns, so the client gets ``UNKNOWN``.
         """
         if self._context.writes.is_repeat:
             raise Unanswered(MAYBE_EXECUTED)
 
     def id_offset(self, key: str) -> int | None:
         """
-        Return ``View.id_offset`` of this node; None unless the key is in
-        ``KVS_ID_KEYS``.
+        Return the remainder modulo ``ID_STEP`` that all ids of this node have.  Return
+        None unless the key is in ``KVS_ID_KEYS``.
         """
         context = self._context
         if context.node.id_keys is None or key not in context.node.id_keys:
@@ -155,7 +183,13 @@ class Access(Struct, gc=False):
         return offset
 
     def check_renewal(self, version: Version) -> None:
-        """Raise ``NotServing`` if a new TTL might revive a deleted value."""
+        """
+        Raise ``NotServing`` if a new TTL might revive a deleted value.
+
+        A new TTL writes the value again.  A proxy that is cut off may still hold a
+        value whose delete the replicas have already compacted, and ``EXPIRE`` would
+        bring it back.
+        """
         if not self._context.writes.may_renew(version):
             raise NotServing(
                 "this node reaches no replica that serves, so the value may have "

@@ -1,5 +1,5 @@
 """
-Tells eviction by LRU which keys the commands use.
+Records which keys the commands read, so that eviction by LRU spares these keys.
 
 Rule: R45, eviction.
 """

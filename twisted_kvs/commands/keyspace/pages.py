@@ -1,7 +1,31 @@
 """
-Reads and changes a large hash, set or sorted set.  Its key holds only a small record,
-the head.  Its items are in pages: internal keys that form a tree.  A summary in memory
-has its size and order.
+Lets a command change a large hash, set or sorted set without rewriting all of it.
+
+A small collection is one value, and each change stores and replicates the whole value.
+For a set ``k`` of 12,000 members, ``SADD k x`` would then write 12,001 members to the
+disk of every replica.  A key for each member would make that write small, but
+``SMEMBERS`` would take about twenty times as long.
+
+So a collection of more than 128 items, or of many bytes, moves into pages: internal
+keys with up to 64 items each.  The hash of an item's name, as digits in base 4, is its
+path.  The page ``"21"`` has the items whose path begins with 21.  When it is full, it
+is split into ``"210"`` to ``"213"``, so the pages form a tree.  The key ``k`` itself
+holds only a small record, the head, with the type, the TTL and the name of the tree.
+``SADD k x`` then writes two values, one page and the head, of under 2,500 bytes in all.
+
+Each page is a CRDT, and a read merges all pages on an item's path.  So one side of a
+partition may split a page while the other side changes it.  If both sides move the
+value into pages, it has two trees, and later changes move all pages into the older one.
+
+A count in the head would be wrong after a merge.  So ``SCARD`` and ``ZRANK`` use a
+summary, the size and order that each node derives from the pages and keeps in memory.
+While a large summary is being built, they raise ``NotReady``, and are sent again.
+
+``Keyspace`` opens a ``PagedItems`` to read such a value, and a ``PagedDraft`` to change
+it.  When the step (a command, transaction or script) ends, it calls ``finish``.
+
+The example is ``test_change_is_small`` in ``tests/resp/test_pages.py``.
+All cases: ``docs/internals/protocol/pages.md``.
 
 Rules: R31, renewals; R36, pub/sub and keyspace notifications; R47, pages;
 R63, TTLs of fields.
@@ -85,8 +109,8 @@ class PagedItems(PageTree, Mapping[bytes, bytes]):
         self._all_items: Items | None = None
         self._followed: Summary | None = None
         self._is_hash = head.kind is ValueKind.HASH
-        # A read that ignores the TTL of the key has no time; fields expire all the
-        # same.
+        # A read that ignores the TTL of the key has a ``wall_us`` of 0.  Fields must
+        # expire all the same, so use the node's clock then.
         self._wall_us = context.wall_us or context.node.wall_us()
         self.paging.may_be_empty |= 0 < self.paging.last_expiry <= self._wall_us
 
@@ -172,7 +196,9 @@ class PagedItems(PageTree, Mapping[bytes, bytes]):
         return ranking
 
     def may_draw(self, count: int) -> bool:
-        """Return whether to ``draw`` so many names is quicker than to read all."""
+        """
+        Return whether ``count`` calls of ``draw`` are quicker than reading all items.
+        """
         summary = self.summary()
         return 2 * count < summary.leaves and 2 * len(self) >= summary.count
 
@@ -275,7 +301,10 @@ class PagedDraft(PagedItems):
             self._change(names, Draft.remove, adds=False)
 
     def remove_expired(self, names: list[bytes]) -> None:
-        """Remove those of some fields that have expired, so no renewal shows them."""
+        """
+        Remove those of the named fields that have expired.  A concurrent change of
+        their TTL could otherwise show them again.
+        """
         pages = zip(names, map(self.page_of, names), strict=True)
         expired = [
             name
@@ -349,10 +378,11 @@ class PagedDraft(PagedItems):
 
     def _record_in_head(self, *, adds: bool) -> None:
         """
-        Write a new timestamp into the head.  This tells a change of items from a change
-        of only the TTL.
+        Write a new timestamp into the head.  By this timestamp, keyspace notifications
+        tell a change of items from a change of only the TTL.
         """
-        # A renewal that also moves pages keeps the timestamp of its version.
+        # The timestamp of the version cannot show that: a change of the TTL that also
+        # moves pages keeps the old one.
         self.draft.put_timestamp(self.trees[0], {ADDED: b""} if adds else {})
 
     def _set_pages(self, path: str, pages: list[State]) -> None:
@@ -390,8 +420,9 @@ class PagedDraft(PagedItems):
     def _writable_path(self, full: str) -> str:
         """
         Return the path of the page to change for a name, given the name's full path.
-        The shallower pages on it are split first, because a change claims to have seen
-        all earlier writes of this writer.
+
+        Pages higher up on that path are split first.  A changed page claims to have
+        seen all earlier writes of this writer, so it must contain them.
         """
         on_path = (full[:depth] for depth in range(self.paging.depth + 1))
         path = next(filter(self.at, on_path), "")
@@ -420,6 +451,9 @@ class PagedDraft(PagedItems):
         """
         Clear the pages; return the tombstones that a delete would leave in a value
         without pages.
+
+        They have the totals of the removed increments, so that after a merge only the
+        concurrent increments count.
         """
         tombstones: dict[bytes, bytes] = {}
         has_time = self._context.long or self._meter.us < STEP_US_MAX / 2

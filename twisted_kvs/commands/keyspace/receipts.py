@@ -1,8 +1,32 @@
 """
-Receipts: a pop stores what it has taken, until its client has got the reply.
+Keeps a pop from losing its job if the reply never reaches the worker.
 
-The client's node confirms the receipt when it has sent the reply.  If no confirmation
-comes, the primary puts the elements back.  So an unanswered pop loses nothing.
+The primary runs a pop, but the worker may be connected to another node, which can die
+before it has passed the reply on::
+
+    worker at node 3    BLPOP q 0        blocks; then node 3 dies
+    producer            RPUSH q a b c    the primary pops "a" for that worker
+                                         no worker has "a", and q lacks it
+
+So the pop also writes a receipt, in the same commit: an internal key with the popped
+elements and the name of the client's node.  That node deletes the receipt when it has
+sent the reply.  If it does not, the primary pushes the elements back, and ``q`` is
+``a b c`` again.  The primary could instead hide the element in its memory until the
+reply is sent.  But then each command, each site and the next primary would have to know
+of it.  A receipt is replicated like any other write.
+
+The price is that a job may run twice: a node can die after it has sent the reply, and
+before it has deleted the receipt.
+
+Each pop in ``families/pops.py``, and ``XREADGROUP``, calls ``check_may_pop`` when it
+finds an element: only the primary of the whole cluster may pop, or two sites would hand
+out the same job.  It then calls ``keep_receipt``, unless it is a move that does not
+block.  ``steps.py`` writes the result of ``receipts_in`` when the command, transaction
+or script (the step) ends.  ``requests/queues/confirmations.py`` deletes receipts, and
+``requests/queues/redelivery.py`` undoes the pops of the others.
+
+The example is part of ``test_the_node_of_a_worker_dies`` in
+``tests/resp/test_queues.py``.  All cases: ``docs/internals/protocol/queues.md``.
 
 Rules: R43, pops; R44, blocked clients.
 """
@@ -30,7 +54,12 @@ _ELEMENT_BYTES = 100
 
 
 class Receipt(msgspec.Struct, array_like=True, gc=False):
-    """What pops have taken from one end of a list, a sorted set or a stream."""
+    """
+    The elements that pops have taken from one end of a list, a sorted set or a stream.
+
+    In the module's example, ``contents`` is ``[b"a"]``, ``left`` is True, and
+    ``origin`` is the name of node 3.  So an undo pushes ``a`` to the left end.
+    """
 
     contents: list[bytes]
     """The elements or members, in the order in which they were popped."""
@@ -43,7 +72,7 @@ class Receipt(msgspec.Struct, array_like=True, gc=False):
     """When the key was to expire; an undo restores this time if the pop has emptied the
     key."""
     origin: str = ""
-    """The client's node."""
+    """The name of the client's node, which must confirm the pop."""
     repeatable: bool = False
     """Whether a retry with the client's ``Idempotency-Key`` may fetch the elements."""
     group: tuple[bytes, bytes] | None = None
@@ -83,7 +112,11 @@ class Pops(msgspec.Struct, gc=False):
             raise MustLeaveSite
 
     def check_removal(self, key: str) -> None:
-        """Check the removal of a key or its elements, which may count as a pop."""
+        """
+        Raise ``MustLeaveSite`` if a removal counts as a pop, and this node may not pop.
+
+        It counts as a pop if the step has read elements of the list before.
+        """
         if key in self.read_lists:
             self.check_may_pop()
 

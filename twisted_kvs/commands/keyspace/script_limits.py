@@ -1,5 +1,8 @@
 """
-What the Lua scripts of one step share: their limits, and their pub/sub messages.
+What the Lua scripts of one transaction share: their limits, and their pub/sub messages.
+
+A step is a transaction, or a single command or script.  A long step is one that pauses
+(``commands/meter.py``).
 
 Rule: R36, pub/sub and keyspace notifications.
 """

@@ -1,1 +1,1 @@
-"""What a node gives to its steps, and what it keeps between them."""
+"""What a node gives to its Redis commands, and what it keeps between them."""

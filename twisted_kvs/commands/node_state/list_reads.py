@@ -1,10 +1,31 @@
 """
-Keeps the ``ListRead`` records of recent reads, so that a trim can spare the elements
-that those reads have not seen.  ``late_elements.py`` makes and uses the records.
+Remembers what a client has read of a list, so that its ``LTRIM`` loses no job even
+after a failover.
 
-The replica that runs a read keeps its record.  The client's node keeps the record, too,
-and sends it along with later commands.  So a record survives if the primary changes, or
-if the client connects to another node.
+In a partition, a consumer at node 2 reads ``A B C`` from the list ``jobs``.  The heal
+merges the pushes of the other side into the list, which becomes ``a A b B c C``.  The
+consumer's ``LTRIM jobs 3 -1`` would then remove ``a`` and ``b``, which it never saw.
+So each read leaves a record, a ``ListRead``, and the trim spares these late elements.
+``late_elements.py`` makes and uses the records; this module keeps them in memory.
+
+To replicate the records would turn each read into a write.  To keep them only at the
+primary, which runs the read, is not enough::
+
+    LRANGE jobs 0 -1    node 2 forwards it to its primary, node 1:  A B C
+    the partition heals; nodes 0 and 1 die, and node 2 becomes the primary
+    LTRIM jobs 3 -1     without the record: B c C       with it: a b B c C
+
+So the record also travels with the result to the client's node (``ListReads.learn``),
+which sends it along with later commands (``ListReads.of``).  The primary's own copy
+serves a client that reads at one node and trims at another.
+
+A trim uses up its record.  If the trim then fails, say on a full disk, the client's
+second try would spare nothing.  So each request changes the records through its own
+``RequestReads``, and ``requests/accepted.py`` calls ``undo`` if the request fails.
+``run_steps`` calls ``begin_step`` and ``end_step`` around each command or transaction.
+
+The cases are ``test_a_failover``, ``test_another_node`` and ``test_full_disks`` in
+``tests/resp/test_late_elements.py``.  All cases: ``docs/internals/protocol/queues.md``.
 
 Rule: R49, late elements.
 """
@@ -86,7 +107,27 @@ class _Change(Struct, weakref=True):
 
 
 class ListReads:
-    """The latest record of each list that was read at this node or by its clients."""
+    """
+    The latest record of each list that was read at this node or by its clients.
+
+    This is the record of the module's example, with shortened timestamps.  Writer
+    ``w0`` has pushed ``a b c`` at 1000 to 59532, and ``w1`` has pushed ``C`` at 71679::
+
+                      after LRANGE      after the heal and LTRIM jobs 1 -1
+        latest        {w1: 71680}       {w1: 71680}
+        reach         71679             71679
+        earliest      {w1: 71680}       {w1: 71680, w0: 1000}
+        late_until    {}                {w0: 59533}
+        count         3                 2
+        is_trimmed    False             True
+
+    ``latest`` has the horizons: the read has seen the elements of ``w1`` before 71680,
+    and none of ``w0``.  ``reach`` is the position of the outermost element, ``C``.  A
+    push that follows the read lies beyond it, and is not late.  The trim has found
+    ``a b c`` to be late: they are the elements of ``w0`` from ``earliest`` to before
+    ``late_until``.  ``count`` is how many elements were read and not yet trimmed.  At 0
+    the record ends.
+    """
 
     def __init__(self, me: Name) -> None:
         self.me = me
@@ -130,7 +171,10 @@ class RequestReads(Struct, gc=False):
     """Whether this node has received some writes; None stands for the writes that the
     request's causal payload covers."""
     made: dict[str, ListRead] = {}
-    """The records of the steps that have ended, for the client's node."""
+    """
+    The records that the finished steps have made; the result carries them to the
+    client's node.
+    """
     _sent: Mapping[str, ListRead] = {}
     _running: dict[str, ListRead] = {}
     _counts: dict[str, int] = {}
@@ -143,8 +187,8 @@ class RequestReads(Struct, gc=False):
 
     def begin_step(self, sent: Mapping[str, ListRead] | None) -> None:
         """
-        Take the records that the client's node has sent, and drop the records of an
-        unfinished step.
+        Begin a step (a command or transaction) with the records that the client's node
+        has sent.  Drop the records of a step that has not finished.
         """
         self._sent = sent or {}
         if self._running:
@@ -200,7 +244,11 @@ class RequestReads(Struct, gc=False):
         return [one for one in (local, sent) if one and one.count]
 
     def put(self, key: str, record: ListRead, *, read: int = 0) -> None:
-        """:param read: how many elements the command has read."""
+        """
+        Set the record of a list; other requests see it after ``end_step``.
+
+        :param read: how many elements the command has read.
+        """
         self._running[key] = record
         if record.is_trimmed:
             self._trims.setdefault(key, record)
@@ -227,14 +275,14 @@ def late_ranges(record: ListRead) -> Ranges:
 
 
 def with_late(record: ListRead, late: Ranges) -> ListRead:
-    """Return a record that knows just these elements to be late."""
+    """Return a copy of a record in which exactly these elements are late."""
     starts = {name: start for name, (start, _) in late.items()}
     stops = {name: stop for name, (_, stop) in late.items()}
     return replace(record, earliest=record.latest | starts, late_until=stops)
 
 
 def union_of(all_ranges: Iterable[Ranges]) -> Ranges:
-    """Return the least ranges that include all the given ones."""
+    """Return the smallest ranges that include all the given ones."""
     union: Ranges = {}
     for ranges in all_ranges:
         for name, (start, stop) in ranges.items():

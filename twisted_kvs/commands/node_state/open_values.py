@@ -1,6 +1,8 @@
 """
-A node's cache of decoded values: small collections, and the heads and pages in which
-large collections are stored.
+A node's cache of decoded values, so that ``HGET`` need not decode its hash each time.
+
+It holds small hashes, sets and sorted sets, and the parts (heads and pages) in which
+large ones are stored.
 
 Invariant: an entry is found by its stored bytes, and depends on nothing else.  Each
 command still asks its own state which bytes a key or page has.  So no write, expiry or

@@ -1,9 +1,31 @@
 """
-A primary's queue of the blocked Redis clients of all nodes.
+Gives each new job to the client that has waited longest, at whichever node it waits.
 
-The primary keeps each blocking command that has found nothing, and runs it again right
-after a command has written one of its keys.  The client's node retries the command at
-intervals while the client waits.
+Eight workers send ``BLPOP q 0``, one after the other, to four nodes.  Then a producer
+sends ``RPUSH q j0 ... j7``.  In Redis the first worker gets ``j0`` at once, and the
+producer's next ``LLEN q`` is 0.  If each node polled the primary for its own workers,
+the jobs would lie in the list until the next poll, and ``j0`` would go to the worker
+whose node asks first.  It is not enough to wake the workers so that they try again:
+that takes a second commit, and another client could take the job in between.
+
+So the primary keeps each blocking command that has found nothing in its
+``WaitingRoom``, in a queue for each key.  Right after the ``RPUSH``, and in the same
+commit, it runs the queued commands itself: worker 0 gets ``j0``, worker 1 gets ``j1``,
+and so on.
+
+The queues are only in memory.  So the client's node sends the command again about once
+a second, with a ticket that identifies it, and with the time that the client has
+waited.  From these retries a new primary builds the same queue.  A command whose
+retries stop is dropped.  A retry of a finished command gets the kept outcome, and does
+not pop again.
+
+A command raises ``WouldBlock``, and ``steps.py`` then calls ``enter``.  It calls
+``written`` after each write, and ``serve`` for each woken command that has run.
+``requests/queues/blocked_pops.py`` owns the room, and sends the outcomes
+(``take_served``) to the clients' nodes.
+
+The cases are ``test_order`` and ``test_a_failover`` in ``tests/resp/test_queues.py``.
+All cases: ``docs/internals/protocol/queues.md``.
 
 Rule: R44, blocked clients.
 """
@@ -56,7 +78,10 @@ class Waiter:
     keys: list[str]
     since: float
     until: float
-    """When the command is dropped, unless the client's node has sent it again."""
+    """
+    The end of the command's lease: it is dropped then, unless the client's node has
+    sent it again.
+    """
     group: bytes | None
 
 
@@ -78,7 +103,8 @@ class WaitingRoom:
         self.ready: dict[str, None] = {}
         """The keys that were written since their blocked commands have last run."""
         self.parked: dict[str, None] = {}
-        """The ready keys whose next command names a majority key."""
+        """The ready keys whose next command uses a key of ``KVS_MAJORITY_KEYS``.  They
+        wait for a request that a majority of the members has confirmed."""
         self.served: list[tuple[Ticket, bytes]] = []
         """The outcomes to send to clients when the current request is durable."""
         self._waking_key = ""

@@ -1,6 +1,9 @@
 """
 The queue libraries that this store knows, and the key patterns that each needs.
 
+Bull, for example, takes the ids of its jobs from ``INCR``.  Two nodes may return the
+same number, unless that counter is in ``KVS_ID_KEYS``.
+
 ``kvs init --for``, ``kvs import --check`` and the warning of a node all use this table.
 The Helm chart has a copy, ``files/libraries.json``, and a test checks that they agree.
 """

@@ -1,8 +1,26 @@
 """
-The ``Catalog`` of all libraries of functions, as the value of one internal key.
+Keeps the libraries of ``FUNCTION LOAD`` that both sides of a partition have loaded.
 
-It is a CRDT: a map in which the latest record of each library wins, even if it is a
-deletion.  So siblings, and the catalogs of several groups, merge in any order.
+All libraries are the value of one internal key, the catalog.  In a partition, each side
+writes its own version of that key::
+
+    node 0    loads "left", and loads "gone" again
+    node 1    loads "right", and later deletes "gone"
+
+If the later version won, as for a string, ``FCALL left`` would fail after the heal.  A
+union of the two versions is not enough either: it would bring ``gone`` back.
+
+So the catalog is a CRDT.  It has a ``Record`` of the last change of each library, with
+a timestamp, and a deletion is a record without code.  For each library the latest
+record wins.  After the heal, all nodes have ``left`` and ``right``, and none has
+``gone``.  Siblings, and the catalogs of several groups (shards), merge in any order.
+
+``FCALL`` and ``FUNCTION`` call ``read_catalog``, which merges the siblings.
+``FUNCTION LOAD`` and ``DELETE`` call ``change``.  ``groups/catalogs.py`` then sends the
+records to the other groups, which run ``merge``.
+
+The example is part of ``test_partition`` in ``tests/resp/test_functions.py``.
+All cases: ``docs/internals/protocol/redis-commands.md``.
 
 Rule: R61, functions.
 """
@@ -34,7 +52,10 @@ class Record(NamedTuple):
     """The last change of a library."""
 
     stamp: int
-    """The wall clock in microseconds, raised above the previous change's timestamp."""
+    """
+    The wall clock in microseconds.  It is raised above the timestamp of the library's
+    previous change, so that a node with a slow clock can still replace the library.
+    """
     library: Library
 
 

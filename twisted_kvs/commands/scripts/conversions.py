@@ -21,7 +21,7 @@ from twisted_kvs.commands.replies import (
 
 _ONE_LINE = bytes.maketrans(b"\r\n", b"  ")
 _CONVERTED_US = 2.5
-"""What it costs the Lua process to take one item, or to return it."""
+"""The cost of passing one item to the Lua process, or back."""
 
 
 def to_lua(reply: Reply, protocol: int, meter: Meter) -> object:

@@ -1,8 +1,7 @@
 """
-Lists and streams of any length, stored in rows.
+Lists and streams of any length, stored in many internal keys (rows).
 
-The *position* of an element is its sort key.  ``core/crdt/sequences/lanes.py`` defines
-lanes and runs.
+``sequence.py`` explains the layout, and ``core/crdt/sequences/lanes.py`` how it merges.
 
 Rule: R42, sequences and rows.
 """

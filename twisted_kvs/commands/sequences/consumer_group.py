@@ -1,10 +1,32 @@
 """
-A consumer group as a command sees it: its cursor, consumers and pending entries.
+Lets a consumer group get every entry of a stream, even one that a merge adds late.
+
+Redis remembers the last id that a group has delivered.  That is enough there, because
+new entries have greater ids.  Here both sides of a partition add entries, and the heal
+sorts them by id.  Take a stream ``s`` that has the entry ``a``::
+
+    west adds w x    its consumer reads a w
+    east adds e f    its consumer reads a e
+    the heal         a w x e f
+
+If the greater of the two last ids won, that of ``e``, the group would never get ``x``.
+If the smaller one won, the group would get ``e`` again.
+
+So a group's cursor has one mark for each writer, its horizon: the first entry of that
+writer which the group has not got.  (A long stream has one for each lane, a writer's
+log of entries.)  The entries of one writer arrive in order, so a merge can take the
+greater horizon for each writer.  The next ``XREADGROUP`` returns ``x f``.
 
 The first pending entries of a stream are items of its head, the value under its key, so
 a delivery and its acknowledgement write one key each.  Each further pending entry, and
 each consumer, is a row with an internal key of its own.  The store keeps rows in the
 order of their keys, so it keeps pending entries in the order of their ids.
+
+``XREADGROUP``, in ``families/consumer_groups.py``, calls ``undelivered``, ``advance``
+and ``put_pending``.  ``XACK`` calls ``drop_pending``.
+
+The example is ``test_a_partition`` in ``tests/resp/test_consumer_groups.py``.
+All cases: ``docs/internals/protocol/queues.md``.
 
 Rule: R50, consumer groups.
 """
@@ -222,7 +244,12 @@ class ConsumerGroup:
         self._save()
 
     def resumes_after(self) -> int:
-        """Return the id after which a copy of the group must read, to skip no entry."""
+        """
+        Return the id after which a copy of the group must read, to skip no entry.
+
+        A copy has only this id, and no horizons.  In the module's example it lies just
+        before ``x``, so the copy delivers ``e`` again.
+        """
         first = next(self.undelivered(), None)
         before = ID_MAX if first is None else id_at(first.position) - 1
         return min(id_at(self.cursor.last), before)

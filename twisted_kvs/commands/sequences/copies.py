@@ -1,6 +1,8 @@
 """
-Converts lists and streams to self-contained values, without rows, and back.  RENAME,
-COPY, MOVE and imports need this form.
+Converts lists and streams to self-contained values, and back.
+
+The elements of a long list are in internal keys (rows) that belong to its key.  So
+RENAME, COPY, MOVE and imports cannot just store the list's value under another key.
 """
 
 from __future__ import annotations
