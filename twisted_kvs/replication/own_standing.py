@@ -1,6 +1,5 @@
 """
-The standing (catch-up state) of this node, and so whether its answers may be stale
-(R15).
+The standing (catch-up state) of this node, and so whether its answers may be stale.
 
 * *Lagging*: the node has just started or become a replica.  It forwards requests and
   looks for a serving replica.
@@ -144,7 +143,7 @@ class OwnStanding:
         return self.serves and not self._serves_stale
 
     def mark_if_stale(self, result: _Shown) -> _Shown:
-        """Return a result, marked as stale if this node has not caught up (R15)."""
+        """Return a result, marked as stale if this node has not caught up."""
         if self.is_fresh:
             return result
         return msgspec.structs.replace(result, fresh=False)
@@ -280,7 +279,7 @@ class OwnStanding:
                 )
 
     def _settle_standing(self) -> None:
-        """Choose the standing of a replica that does not serve yet (R15)."""
+        """Choose the standing of a replica that does not serve yet."""
         members = self._members
         self._serves_stale = self._serves_stale and not members.alone
         if members.joining or not self.is_catching_up:
@@ -290,7 +289,7 @@ class OwnStanding:
             replica = self._replica
             applied, durable = replica.membership.record, replica.membership.durable
             # Remember the commit only if the view is not durable yet: a rollback can
-            # undo a view change, but not the writes of the log (R55).
+            # undo a view change, but not the writes of the log.
             is_stored = applied.entries == durable.entries
             self._alone_commit = 0 if is_stored else replica.last_commit
             self._serve("it is the only member")
@@ -333,7 +332,7 @@ class OwnStanding:
         """
         members, peer = self._members, self._members.peer(name)
         # Count a live peer that has not answered yet: a far node's first answer can
-        # take longer than ``start_hold_s`` (R40).
+        # take longer than ``start_hold_s``.
         return (members.heard_lately(name) and not peer.undiallable) or (
             name in members.alive() and peer.failed_since is None
         )
@@ -398,7 +397,7 @@ class OwnStanding:
 
         Only the answer to a request of this catch-up counts: any other message may be
         older than this node's start or promotion.  After such a message this node asks
-        the peer (R15), or resumes if it cannot connect to the peer.
+        the peer, or resumes if it cannot connect to the peer.
 
         :param standing: the peer's standing when it made the delta.
         :param asked_at: when this node asked for the delta; None if it did not ask.
@@ -548,14 +547,14 @@ class OwnStanding:
 
         Peers must learn of either change before the next round: proxies prefer serving
         replicas, and no node accepts versions from a peer that disagrees about which
-        writes are lost (R28).
+        writes are lost.
         """
         self._request_gossip(self._members.peers)
 
     def advance_demotion(self) -> None:
         """
         Advance the demotion of this node from replica to proxy; call in every round of
-        gossip (R15).
+        gossip.
 
         A demoted replica goes on pulling for ``demotion_s``.  Then it deletes its data
         as soon as every replica has it, see ``heard_vv``.

@@ -62,7 +62,7 @@ class ReplicaSet:
 
     def restarted(self, peer: Name) -> None:
         """
-        Forget what a restarted peer may have lost, and the reports of all peers (R12).
+        Forget what a restarted peer may have lost, and the reports of all peers.
         """
         self.of(peer).restarted()
         for state in self._states.values():
@@ -80,7 +80,7 @@ class ReplicaSet:
         """
         Return a live peer that has dropped the tombstones of evictions while this node
         was away, so that this node may have outdated writes.  This node exchanges no
-        deltas until it has evicted these writes (R46).
+        deltas until it has evicted these writes.
         """
         members, vv = self._members, self._replica.durable.vv
         if (
@@ -151,7 +151,7 @@ class ReplicaSet:
     def has_all_until(self, peer: Name) -> Moment:
         """
         Return the latest moment up to which this node has every write that a peer had
-        acknowledged (R25).
+        acknowledged.
 
         :returns: ``NEVER`` if that is unknown.
         """
@@ -173,7 +173,7 @@ class ReplicaSet:
     def learn_report(self, peer: Name, vectors: Vectors) -> None:
         """
         Accept a peer's vectors as its report for compaction, if this node has all
-        writes that they cover (R12).
+        writes that they cover.
 
         Without this condition, writes that the peer made earlier could still be under
         way (hole H17).  This node must also have the writes that the peer has dropped.
@@ -182,7 +182,7 @@ class ReplicaSet:
         if self.keeps(vectors.vv) and self.keeps(vectors.dropped):
             state, report = self.of(peer), vectors.vv
             # Only a proxy that stores nothing reports its causal clock.  A proxy that
-            # stores writes would build on them, however old they are (R34).
+            # stores writes would build on them, however old they are.
             if not state.holds_all and not vectors.vv:
                 report = join(vectors.clock, vectors.vv)
             if vectors.held_back is not None:

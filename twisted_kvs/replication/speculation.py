@@ -1,6 +1,6 @@
 """
 A *speculative push* is sent while its sender still commits the writes, so that a client
-waits for two disks at the same time (R8).
+waits for two disks at the same time.
 
 The sender may yet lose these writes.  So they must depend on exactly its durable state,
 and a replica takes them only if it has that state, too.
@@ -140,7 +140,7 @@ class SpeculativeWrites:
         """
         Return the last write of a speculative push that the next primary should wait
         for: this node still commits it, and its sender, which has left the failover
-        order, may have lost it (R38).
+        order, may have lost it.
         """
         push, limit_s = self._last_push, 2 * self._runtime.settings.dead_after_s
         if push is None or push.commit <= self._replica.durable_commit:

@@ -1,5 +1,5 @@
 """
-Applies the deltas of peers, each completely or not at all (R7).
+Applies the deltas of peers, each completely or not at all.
 
 The parts of a large delta become a stage: they are stored, but invisible until one
 small commit makes all of them visible.
@@ -48,7 +48,7 @@ PART_TRIES = 3
 
 @dataclass(eq=False, repr=False)
 class DeltaReceiver:
-    """Applies the deltas of peers; only one multi-part delta at a time (R7)."""
+    """Applies the deltas of peers; only one multi-part delta at a time."""
 
     _log = Logger()
 
@@ -79,7 +79,7 @@ class DeltaReceiver:
     def may_take(self, peer: Name, delta: Delta) -> bool:
         """
         Record which writes a delta's sender has given up as lost (its cuts); return
-        whether this node agrees, and so may apply the delta (R28).
+        whether this node agrees, and so may apply the delta.
         """
         return self.lost_writes.learn(peer, delta.cuts)
 
@@ -87,8 +87,7 @@ class DeltaReceiver:
         """
         Apply a delta, after fetching its other parts if it has any.
 
-        :param asked_at: when this node asked for the delta; None if it did not ask
-            (R15).
+        :param asked_at: when this node asked for the delta; None if it did not ask.
         :returns: whether it was applied and is durable; False if this node lacks writes
             that the delta's base assumes, disagrees about lost writes, must evict
             outdated values first, or is receiving another multi-part delta.

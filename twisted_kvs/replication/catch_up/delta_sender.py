@@ -1,5 +1,5 @@
 """
-Makes deltas: the writes that a peer lacks, for anti-entropy and catch-up (R7).
+Makes deltas: the writes that a peer lacks, for anti-entropy and catch-up.
 
 A delta is made from one snapshot.  A delta that fits into one part is one message.  For
 a larger one the sender keeps the snapshot open, and the peer fetches part after part.
@@ -68,7 +68,7 @@ class _Transfer:
     index: int
     used_at: float
     dots_cursor: Cursor | None = None
-    """The cursor in the live dots of a full join (R10); None if none is left to
+    """The cursor in the live dots of a full join; None if none is left to
     list."""
     last_part: PartAnswer | None = None
     scale: int = 1
@@ -115,7 +115,7 @@ class DeltaSender:
         one_part: bool,
         staged: VersionVector = EMPTY,
     ) -> Delta | None:
-        """Make a delta; between sites, ``one_part`` allows only a small one (R41)."""
+        """Make a delta; between sites, ``one_part`` allows only a small one."""
         if self._replica_set.bypassed_by():
             return None
         is_cross_site = crosses_sites(self._members, peer)
@@ -137,7 +137,7 @@ class DeltaSender:
         """
         Make a delta of the durable versions that a peer lacks.  If the peer is behind
         this node's floor (the vector below which history is forgotten), make a full
-        join: a delta that also lists the dots of all live versions (R10).
+        join: a delta that also lists the dots of all live versions.
 
         :param peer_vv: the version vector of the peer.
         :param one_part: return None if the delta does not fit into one part.
@@ -161,7 +161,7 @@ class DeltaSender:
         try:
             state = snapshot.state
             frontier = replica.frontier_of(state)
-            # The base of a proxy's delta has only its own actors (R13).
+            # The base of a proxy's delta has only its own actors.
             has_all = state.holds_all
             base = peer_vv if has_all else restrict(peer_vv, sorted(frontier.vv))
             is_full = not leq(frontier.floor, base)

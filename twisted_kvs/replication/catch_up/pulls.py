@@ -58,7 +58,7 @@ class _Answered(Enum):
 class Pulls:
     """
     Pulls missing writes from peers on demand, as for a causal read.  At most one pull
-    is under way per peer, and callers share it (R14).
+    is under way per peer, and callers share it.
     """
 
     _log = Logger()
@@ -160,7 +160,7 @@ class Pulls:
     async def _pull_with_lock(self, peer: Name) -> bool:
         """
         Take this site's fetch lock.  Then pull missing writes from the nodes of this
-        site, and the remaining writes from the peer at the other site (R41).
+        site, and the remaining writes from the peer at the other site.
         """
         settings = self.runtime.settings
         connect_s = settings.gossip_connect_s

@@ -1,6 +1,6 @@
 """
 Joining a cluster: a new node asks its seeds, the members named by ``KVS_JOIN``, to add
-it (R37).
+it.
 
 A node that ``VIEW`` names may found the cluster.  Without a stored view it cannot tell
 a new cluster from a cluster that has grown since ``VIEW`` was written, so it asks its

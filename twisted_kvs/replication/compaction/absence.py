@@ -1,8 +1,8 @@
 """
-The compaction that can go on while some members are away (R46).
+The compaction that can go on while some members are away.
 
 An absent member may have any version, so a replica keeps all that a merge with such a
-version can need.  Seals, the tombstones that only replace older versions (R9), are
+version can need.  Seals, the tombstones that only replace older versions, are
 dropped, and so are the bytes of expired plain values.  The tombstones of evicted plain
 values stay until they exceed their budget; then a Bloom filter of their keys replaces
 them.
@@ -54,7 +54,7 @@ class Absence(NamedTuple):
 
     members: frozenset[Name]
     stable: VersionVector
-    """The writes that all present members have reported (R12)."""
+    """The writes that all present members have reported."""
     passed_us: int
     """A time that the clocks of the present members have passed."""
 
@@ -101,7 +101,7 @@ class AbsenceCompaction:
 
     def prepare(self) -> None:
         """Drop the progress that a new pass cannot build on."""
-        # Start over under a new actor: earlier slices may have been rolled back (R6).
+        # Start over under a new actor: earlier slices may have been rolled back.
         if not self._dead or self._actor != self._replica.actor:
             self._reset()
 
@@ -109,7 +109,7 @@ class AbsenceCompaction:
         """
         Do the work of one pass in slices; yield how many versions each has read.
 
-        :param is_sealer: whether this node is the one that writes seals (R9).
+        :param is_sealer: whether this node is the one that writes seals.
         """
         if is_sealer:
             yield from self._free_expired(absence)

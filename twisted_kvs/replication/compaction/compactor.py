@@ -105,7 +105,7 @@ class Compactor:
         self.passes = 0
         self.doubted = 0
         """How many CRDT versions may have had increments or members ignored in a merge,
-        because they were older than the history that their keys still had (R34)."""
+        because they were older than the history that their keys still had."""
 
     @property
     def compacted(self) -> int:
@@ -119,7 +119,7 @@ class Compactor:
     @property
     def stable(self) -> VersionVector:
         """
-        The writes that every member has reported; compaction changes only these (R12).
+        The writes that every member has reported; compaction changes only these.
         """
         return self._stable_without(frozenset())
 
@@ -155,7 +155,7 @@ class Compactor:
         Return writes that this node has not received although later writes name them.
 
         The node that made them is partitioned or has lost its disk.  Until they arrive,
-        or are given up (R28), no node compacts what was written after them (H12).
+        or are given up, no node compacts what was written after them (H12).
 
         :returns: for each actor the counter up to which writes are missing.
         """
@@ -224,7 +224,7 @@ class Compactor:
     def _update_editor(self) -> None:
         """
         Tell the CRDT editor which metadata it may garbage-collect, and log the CRDT
-        versions whose changes a merge may have ignored (R34).
+        versions whose changes a merge may have ignored.
         """
         editor, stable_vv = self._replica.editor, self.stable
         ended = lru_cache(maxsize=1)(partial(self._ended_writers, stable_vv))
@@ -287,7 +287,7 @@ class Compactor:
 
     def _retire(self, stable_vv: VersionVector) -> None:
         """
-        Retire the actors of processes that have ended (R20).
+        Retire the actors of processes that have ended.
 
         Only the node that writes seals does this; a second node would do no harm.
         Actors are collected for ``retire_interval_s``, because each generation is
@@ -312,7 +312,7 @@ class Compactor:
     def _writes_seals(self) -> bool:
         """
         Whether this node writes the seals: the replica with the lowest name does, once
-        it has caught up (R9).
+        it has caught up.
         """
         members = self._members
         return (
@@ -323,7 +323,7 @@ class Compactor:
 
     def _passed_us(self, absent: frozenset[Name] = frozenset()) -> int:
         """
-        Return a time that the wall clocks of all but ``absent`` have passed (R27).
+        Return a time that the wall clocks of all but ``absent`` have passed.
         """
         clocks_us = [
             self._replica_set.of(peer).wall_us

@@ -4,7 +4,7 @@ The sweeper's record of orphaned lanes, trees and consumer groups (``row_sweeper
 Orphans are rows that reads no longer reach.  A lane has the elements that one writer
 has added to a list, and a tree the pages of a large collection.
 
-While a member is away, each expired or evicted collection has an entry (R46).  So the
+While a member is away, each expired or evicted collection has an entry.  So the
 entries are packed: they take little memory, and no time of Python's garbage collector.
 
 Rule: R46, absent members.

@@ -1,5 +1,5 @@
 """
-The handover by a node that stops, or that should not be the primary (R38).
+The handover by a node that stops, or that should not be the primary.
 
 A primary keeps its role until its successor, the next replica in the failover order,
 has nearly all writes.  So clients do not wait for a large transfer.  Then it resigns,
@@ -7,7 +7,7 @@ and passes on the remaining writes.
 
 A primary that keeps running moves to the back of the failover order instead.  It does
 so in two cases: a healthy replica waits at the preferred site, which is the site of the
-view's first member (R39); or a second primary cannot connect to this one (R23).
+view's first member; or a second primary cannot connect to this one.
 
 A primary whose disk stalls cannot pass on its last writes.  It leaves the failover
 order without them, as if it had crashed, but only if the successor shows that its own

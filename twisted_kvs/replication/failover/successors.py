@@ -1,6 +1,6 @@
 """
 The replicas to which a handover passes this node's writes, and how long it waits for
-one that cannot be the primary now (R38).
+one that cannot be the primary now.
 
 Say that a delta did not fit on the disk of the only other replica.  The operator frees
 space, and stops the primary at once.  The replica refuses deltas for 5 s.  A primary

@@ -127,7 +127,7 @@ class GossipDeltas:
         self, peer: Name, delta: Delta, vectors: Vectors, asked_at: float | None
     ) -> None:
         """
-        Apply a peer's delta, then take its vectors as its report (R12).
+        Apply a peer's delta, then take its vectors as its report.
 
         :param asked_at: when this node asked for the delta, if it did.
         """
@@ -140,8 +140,8 @@ class GossipDeltas:
     def pull_large(self, peer: Name, vectors: Vectors) -> None:
         """
         Pull a delta that a peer at another site has withheld, and then take the peer's
-        vectors as its report of the writes that it has (R12).  Gossip with the peer
-        goes on meanwhile (R41).
+        vectors as its report of the writes that it has.  Gossip with the peer
+        goes on meanwhile.
         """
         members, replica_set = self.members, self.replica_set
         if not (self.replica.holds_all and self.standing.pulling):

@@ -79,7 +79,7 @@ class GossipRounds:
     def _has_passed_on_data(self) -> bool:
         """
         Whether this node, after its removal, may stop gossiping: a member has all of
-        its data and knows its view (R16).
+        its data and knows its view.
         """
         own_vv, members = self.replica.applied.vv, self.members
         return any(

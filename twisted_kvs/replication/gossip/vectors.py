@@ -69,7 +69,7 @@ class PeerVectors:
     def __post_init__(self) -> None:
         self.hash_mismatches = 0
         """How often the self-check found a peer with the same version vector but
-        different data (R17)."""
+        different data."""
 
     def own_state(self) -> OwnState:
         """Return the present state of this node, to compare a peer's digest with."""
@@ -121,7 +121,7 @@ class PeerVectors:
         Record the view, the retired actors and the vectors that a peer has sent.
 
         :returns: whether the vectors say what the peer has: both nodes agree on which
-            writes are lost (R28).
+            writes are lost.
         """
         replica_set, replica, view = self.replica_set, self.replica, View(vectors.view)
         known_view = self.members.peer(peer).view
@@ -134,7 +134,7 @@ class PeerVectors:
         if not self.lost_writes.learn(peer, vectors.cuts):
             if self.members.view.removed(peer):
                 # Keep the peer's old view: its removal counts as confirmed only when
-                # its last version vector is known (R34).
+                # its last version vector is known.
                 self.members.record_view(peer, known_view)
             return False
         replica_set.of(peer).heard_clock(vectors)
@@ -172,7 +172,7 @@ class PeerVectors:
             self.standing.delta_applied(peer, theirs.standing, asked_at)
 
     def _check_same_data(self, peer: Name, mine: Header, theirs: Header) -> None:
-        """Report a peer that has the same writes, but other data (R17)."""
+        """Report a peer that has the same writes, but other data."""
         is_checkable = mine.live_hash is not None and theirs.live_hash is not None
         if is_checkable and mine.live_hash != theirs.live_hash:
             self.hash_mismatches += 1

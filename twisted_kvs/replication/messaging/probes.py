@@ -2,7 +2,7 @@
 Probes of peers: a single ``Hello`` message, in which two nodes exchange their state
 headers.
 
-Both nodes learn each other's place (rank) in the failover order of the primary (R23),
+Both nodes learn each other's place (rank) in the failover order of the primary,
 and the sender learns whether it reaches the peer.
 
 Rule: R23, the primary.

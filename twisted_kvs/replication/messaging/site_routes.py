@@ -1,5 +1,5 @@
 """
-Saves bandwidth on the network between sites (R41).
+Saves bandwidth on the network between sites.
 
 Only the node that holds its site's ``SiteFetchLock`` fetches large deltas from other
 sites.  Sites that know each other's present state are idle, and gossip only as often as
@@ -30,7 +30,7 @@ from .messenger import Messenger
 from .probes import Probes
 
 SMALL_BYTES = 16 * 1024
-"""A larger delta is sent between sites only while its receiver holds the lock (R41)."""
+"""A larger delta is sent between sites only while its receiver holds the lock."""
 ENTRY_BYTES = 64
 """The rough size of a version without key and value, or of a request's record."""
 PART_SCALE = 4
@@ -217,7 +217,7 @@ class IdleRemotePeers:
         if not self._latest or members.removed:
             return []
         self._note_changes()
-        # Give news the time to reach all members, and to change their reports (R12).
+        # Give news the time to reach all members, and to change their reports.
         since = self._changed_at + self._runtime.settings.probe_after_s
         return [
             name

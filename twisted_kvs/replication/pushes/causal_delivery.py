@@ -1,5 +1,5 @@
 """
-Causal delivery of the writes that another site pushes (R39).
+Causal delivery of the writes that another site pushes.
 
 Pushes of different nodes overtake each other.  A client that saw a write before the
 writes that it depends on would wait for another site with its next read, and so would
@@ -50,9 +50,9 @@ def _count_ready(versions: Sequence[Version], vv: VersionVector) -> int:
     known = vv
     for version in versions:
         # Ignore a version after a gap in the counters; a long Redis command that is
-        # stored in parts leaves a gap (R52).
+        # stored in parts leaves a gap.
         if known.get(version.actor, 0) == first_counter(version) - 1:
             known = including(known, version.dot)
-    # The writes of a batch have one past, so they are never divided (R21).
+    # The writes of a batch have one past, so they are never divided.
     waiting = (at for at, one in enumerate(versions) if not leq(one.past, known))
     return next(waiting, len(versions))
