@@ -1,20 +1,39 @@
 """
-The standing (catch-up state) of this node, and so whether its answers may be stale.
+Keeps a new or restarted replica from answering as if it had all the data.
 
-* *Lagging*: the node has just started or become a replica.  It forwards requests and
-  looks for a serving replica.
-* *Serving*: the node has caught up, normally by a complete delta from a serving
-  replica.  Only a serving replica can be the primary.
-* *Provisional*: the node found no serving replica.  It answers, and marks its answers
-  as stale.
+A node is a replica as soon as it is among the first K live members, but its data
+follows later.  Take three replicas::
 
-A replica that restarts with its data, and reaches no other replica for ``resume_s``,
-resumes: it serves from its own data, so that its side of a partition has a primary.
-But it still marks its answers as stale.
+    PUT k0 old    all three store it
+    node 2 restarts with an empty disk
+    GET k0        at node 2: its own store would answer 404
 
-Roles change as soon as a member is believed dead or alive; data follows later.  This
-module decides when a promoted node has caught up, and when a demoted node deletes its
-data.
+So a replica has a standing, which says how far it has caught up:
+
+* Lagging: it has just started or become a replica.  It asks all members for their
+  writes, and forwards requests to a serving replica.  So the ``GET`` returns ``old``.
+* Serving: it has caught up, normally by a complete delta (all writes that it lacks)
+  from a serving replica.  Only a serving replica can be the primary.
+* Provisional: it has found no serving replica.  It answers from its own store, and
+  marks the answers as stale.  If node 2 is also cut off, the ``GET`` is a stale 404.
+
+Waiting for a serving replica is not enough, because there may be none.  After a restart
+of the whole cluster, one of the first K members serves once it has heard from another
+of them and has the writes of all nodes that answer.  A replica that restarts with its
+data, and reaches no other replica for ``resume_s``, resumes: it serves, so that its
+side of a partition has a primary, but still marks its answers as stale.  A replica with
+an empty disk does not resume on its own.
+
+The module also decides when a replica that has become a proxy deletes its data: after
+``demotion_s``, once every replica has that data.
+
+``Node.beat`` calls ``update_role`` and ``advance_demotion`` in each round, and
+``DeltaReceiver`` calls ``delta_applied``.  Requests consult ``serves`` and
+``mark_if_stale``.
+
+The cases are ``test_h15_an_empty_node_answers_with_the_clusters_data`` and
+``test_h15_who_reaches_nobody_says_so`` in ``tests/protocol/test_catching_up.py``.  All
+cases: ``docs/internals/protocol/membership.md``.
 
 Rules: R15, roles; R28, lost writes; R40, round trips; R55, early answers.
 """
@@ -75,7 +94,7 @@ class OwnStanding:
     _committer: Committer
 
     def __attrs_post_init__(self) -> None:
-        """Start as lagging; nothing happens before ``start``."""
+        """Start as lagging.  The node asks no peer before ``start``."""
         self.level = Standing.LAGGING
         self.pulling = True
         """Whether this node pulls from peers; False once a demoted replica has stopped
@@ -88,8 +107,8 @@ class OwnStanding:
         promotion or demotion; None before the first time."""
         self._alive: frozenset[Name] = frozenset()
         self._warning_due_at: dict[Name, float] = {}
-        """For each member believed dead that no warning has named yet: when one is
-        due."""
+        """When to log the warning about each member that is believed dead, if it is
+        not logged yet."""
         self._demoted_at: float | None = None
         self._replicated_since: float | None = None
         """A proxy stores its own writes during a partition.  This is the time since
@@ -438,7 +457,7 @@ class OwnStanding:
     def _may_predate_reorder(self, peer: Name) -> bool:
         """
         Whether a peer's delta may lack writes that the former replicas accepted before
-        the view was reordered, and so cannot end this node's catch-up.
+        an operator reordered the view.  Such a delta cannot end this node's catch-up.
         """
         if not self._was_reordered:
             return False
@@ -604,10 +623,11 @@ class OwnStanding:
 
     def heard_dropped(self, peer: Name, dropped: VersionVector) -> None:
         """
-        Stop waiting, during catch-up, for writes that a peer has dropped because all
-        replicas had them.
+        Stop waiting, during catch-up, for writes that a peer has deleted from its store
+        because all replicas had them.
 
-        If those replicas have lost the writes since, nothing would end the wait.
+        If those replicas have lost the writes since, no node could send them, and the
+        catch-up would never end.
         """
         vv = self._must_cover.get(peer)
         if vv and dropped:

@@ -1,9 +1,34 @@
 """
-A replica's *place* in the failover order, and what it says about that replica.
+A replica's place: the number that ranks it in the failover order.
 
-A place is one number with three parts: the tier of the replica's disk, a priority, and
-a sequence number.  The lowest place becomes the primary.  Peers only compare places as
-numbers, so they need not agree on sites, or know of priorities.
+The replica with the lowest place becomes the primary.  A place has three parts, most
+significant first: a tier for the state of the replica's disk, a priority for its site
+and health, and a sequence number for the order in which the replicas began to serve.
+
+In a healthy cluster without sites, the places are just the sequence numbers:
+
+>>> a, b = make_place(FREE_SPACE, FRONT, 1), make_place(FREE_SPACE, FRONT, 2)
+>>> a, b
+(1, 2)
+
+So A is the primary.  When its disk runs low on space, A takes a place in the next tier.
+B then comes first, and clients can go on adding data:
+
+>>> a = make_place(LOW_ON_SPACE, FRONT, 1)
+>>> a, b < a, is_low_on_space(a)
+(1073741825, True, True)
+
+A worse priority puts B behind the other replicas of its tier, but not behind A:
+
+>>> b = with_priority(b, BACK)
+>>> b, b < a
+(805306370, True)
+>>> tier_of(b) == FREE_SPACE, priority_of(b) == BACK, sequence_number_of(b)
+(True, True, 2)
+
+Each replica chooses its own place (``primary.py``), and sends it in the header of its
+messages.  Peers only compare places as numbers, so they need not agree on sites, or
+know of priorities.
 
 Rules: R23, the primary; R39, sites.
 """

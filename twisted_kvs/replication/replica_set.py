@@ -1,5 +1,38 @@
 """
-The table of peers: which writes each of them has, as far as this node knows.
+Records which writes each peer has, so that compaction forgets no delete too early.
+
+Compaction removes a tombstone once every member has reported that it has the delete.
+It is not enough to take a peer's version vector as that report::
+
+    B    PUT k x     at time 1; this write has not reached A yet
+    A    DELETE k    at time 10; B receives it, and its version vector says so
+    A    takes that vector as B's report, and compacts the tombstone
+    A    receives x, which the tombstone would have beaten: k is back
+
+So ``learn_report`` accepts a vector only when this node has every write in it.  A then
+has ``x`` before it compacts, and ``k`` stays deleted.
+
+This is A's ``PeerState`` for B in a cluster of two, while B makes its second write::
+
+                             A has     vv        report    standing    place
+    before                   {B: 1}    {B: 1}    {B: 1}    SERVING     1
+    B's vector arrives       {B: 1}    {B: 2}    {B: 1}    SERVING     1
+    the write has arrived    {B: 2}    {B: 2}    {B: 2}    SERVING     1
+    B restarts               {B: 2}    {}        None      LAGGING     0
+
+``vv`` is what B has said last, and ``report`` what compaction may rely on.
+``standing`` says whether B has caught up, and ``place`` is its rank in the failover
+order, 0 for none.  A restart voids the reports of all peers: B may have lost its disk,
+and its last writes are then only at other members, whose reports may be older.
+
+Gossip calls ``learn_report``, and ``Messenger`` records the other fields.
+``Compactor`` reads the reports, a write counts its ``copies``, and a read bounds its
+staleness with ``has_all_until``.
+
+The case is ``test_h17_a_digest_is_no_report``, and the check is
+``test_h17_a_node_takes_for_a_report_only_what_it_has``, both in
+``tests/protocol/test_compaction.py``.  All cases:
+``docs/internals/protocol/compaction.md``.
 
 Rules: R12, stable; R25, staleness; R34, garbage collection in CRDTs;
 R46, absent members.
@@ -175,14 +208,16 @@ class ReplicaSet:
         Accept a peer's vectors as its report for compaction, if this node has all
         writes that they cover.
 
-        Without this condition, writes that the peer made earlier could still be under
-        way (hole H17).  This node must also have the writes that the peer has dropped.
-        All replicas had these writes, but this node may have been away then.
+        Without this condition, an earlier write of the peer could arrive after the
+        tombstone that beats it is gone.  This node must also have the writes that the
+        peer has dropped on becoming a proxy.  All replicas had these writes, but this
+        node may have been away then.
         """
         if self.keeps(vectors.vv) and self.keeps(vectors.dropped):
             state, report = self.of(peer), vectors.vv
-            # Only a proxy that stores nothing reports its causal clock.  A proxy that
-            # stores writes would build on them, however old they are.
+            # Only a proxy that stores nothing reports its causal clock, the writes that
+            # it has heard of.  A proxy that stores writes would build on them, however
+            # old they are.
             if not state.holds_all and not vectors.vv:
                 report = join(vectors.clock, vectors.vv)
             if vectors.held_back is not None:

@@ -1,9 +1,33 @@
 """
-A *speculative push* is sent while its sender still commits the writes, so that a client
-waits for two disks at the same time.
+Lets a write wait for two disks at the same time, instead of one after the other.
 
-The sender may yet lose these writes.  So they must depend on exactly its durable state,
-and a replica takes them only if it has that state, too.
+A write is normally answered when two replicas have it on disk.  If the primary's disk
+takes 40 ms and a replica's 30 ms, a ``SET`` that is sent on after the commit takes 70
+ms.  A speculative push leaves when the commit begins, so the ``SET`` takes about 40 ms.
+
+But a replica cannot take every such push, because the sender may crash and forget the
+write while the push is still on its way::
+
+    node 0    EXPIRE k 1000    pushes k with its new TTL, and crashes before its commit
+    node 0    restarts without that write, so no member waits for it
+    node 1    DEL k            all members confirm it, and the tombstone is compacted
+    node 1    the push arrives, and would bring k back
+
+So the sender pushes early only if the writes depend on exactly what it has on disk
+(``may_send``).  A replica takes them only if that is its own state, too (``may_take``):
+it could then have made these writes itself, just now.  Node 1 has a later write, the
+``DEL``, so it declines, and ``k`` stays deleted.  A sender that is still running
+repeats declined writes after its commit.
+
+``Pushes.speculate`` calls ``may_send`` when a commit begins, and
+``PushReceiver.answer_speculative`` calls ``may_take``.  ``Speculation`` tells a sender
+whose commit has failed which replicas have the writes all the same.
+``SpeculativeWrites`` lets a failover and reads allow for a write that one replica has
+on disk while another still commits it.
+
+The cases are ``test_two_disks_at_once`` and ``test_a_late_push`` in
+``tests/protocol/test_speculation.py``.  All cases:
+``docs/internals/protocol/replication.md``.
 
 Rules: R8, eager push; R38, failover and handover.
 """
@@ -36,7 +60,11 @@ from .replica_set import ReplicaSet
 
 
 def may_send(replica: Replica, commit: Commit) -> bool:
-    """Return whether a commit's writes depend on exactly the durable state."""
+    """
+    Return whether a commit's writes depend on all that this node has on disk, and on
+    nothing else.  Otherwise a replica could store a write that depends on one which a
+    crash of this node destroys.
+    """
     vv, actor, last = replica.durable.vv, replica.actor, commit.minted[-1]
     return (
         replica.holds_all
@@ -159,8 +187,9 @@ class SpeculativeWrites:
 
     def shown_by_peers(self) -> VersionVector:
         """
-        Return the writes that peers have shown on behalf of this node, for as long as
-        this node still commits some of them.
+        Return the writes that peers have shown to clients on behalf of this node, for
+        as long as this node still commits some of them.  A read from this node's disk
+        would lack them, and so go back in time.
         """
         if self._shown:
             replica = self._replica

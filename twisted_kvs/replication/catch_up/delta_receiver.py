@@ -1,8 +1,32 @@
 """
-Applies the deltas of peers, each completely or not at all.
+Applies a delta, the writes that this node lacks, completely or not at all.
 
-The parts of a large delta become a stage: they are stored, but invisible until one
-small commit makes all of them visible.
+A version vector only counts writes, and a delta leaves out those that were overwritten.
+So a part of a delta does not tell which writes the node may count as received.  During
+a partition, node 1 makes four writes::
+
+    1: k0 = a      2: k1 = old      3: k1 = new      4: k2 = b
+
+The delta for node 2 has writes 1, 3 and 4.  Say that it travels in parts, each part
+advances the version vector, and the network fails again after the first.  Node 2 would
+then count writes 1 and 2 as received, although it has neither value of ``k1``.  It
+would answer 404 to the client that wrote ``old``, and not mark that as stale.  With
+several writers, no order of the parts avoids this.
+
+One transaction for the whole delta would be correct, but with 100,000 versions it would
+block all clients for seconds.  So the parts become a stage: they are stored, but
+invisible.  When all have arrived, one small commit shows them and advances the version
+vector.  In the case, node 2 marks its 404 as stale, and answers ``new`` after the heal.
+
+A part is requested up to ``PART_TRIES`` times; then the stage is dropped.  If the
+sender has only closed its snapshot, the node keeps the stage and asks for the rest.
+
+``GossipDeltas`` and ``Pulls`` call ``take`` with each delta that arrives.
+``delta_sender.py`` is the other end.
+
+The case is ``test_h02_a_transfer_that_breaks_off_shows_nothing_of_itself`` in
+``tests/protocol/test_deltas.py``, and ``test_h02_a_part_claims_nothing`` shows the
+wrong result.  All cases: ``docs/internals/protocol/replication.md``.
 
 Rules: R7, a pull is one atomic delta; R15, roles; R28, lost writes.
 """
@@ -96,7 +120,8 @@ class DeltaReceiver:
         """
         if not (self.may_take(peer, delta) and self.replica.holds_all):
             return False
-        # Check before applying: this node's next write must reuse no dot of the delta.
+        # Check before applying: if the delta has writes of a clone of this node, this
+        # node's next write must not get the same identifier (dot) as one of them.
         self.lost_writes.notice_clash(peer, delta.claim)
         if self.replica_set.bypassed_by():
             return False

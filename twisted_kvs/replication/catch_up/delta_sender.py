@@ -1,9 +1,33 @@
 """
-Makes deltas: the writes that a peer lacks, for anti-entropy and catch-up.
+Makes the delta that brings a peer up to date, even if its deletes are long forgotten.
 
-A delta is made from one snapshot.  A delta that fits into one part is one message.  For
-a larger one the sender keeps the snapshot open, and the peer fetches part after part.
-The sender never holds more than one part in memory.
+An ordinary delta has the stored versions that the peer's version vector does not cover,
+tombstones included.  That is not enough for a node that returns after compaction::
+
+    all nodes    have k0 to k4
+    node 3       is cut off, writes the key "own", and is removed from the view
+    the others   delete k0, k1 and k2, and compact the tombstones
+    node 3       is added again; no tombstone is left to send, so it would keep k0
+
+Replacing node 3's store by a copy would lose ``own``, which only node 3 has.  So each
+node keeps a floor: the vector of the writes whose history it may have forgotten.  A
+peer whose version vector does not cover the floor gets a full join: a delta that also
+lists the identifiers (dots) of all versions that the sender still has.  The peer
+removes each version that the sender has received but does not list.  So ``k0`` to
+``k2`` go, and ``own``, which the sender has never received, stays.
+
+A delta is made from one snapshot of the store.  If it fits into one part, it is one
+message.  For a larger one, and for each full join, the sender keeps the snapshot open,
+and the peer fetches part after part (``delta_receiver.py``).  The sender holds only one
+part of a delta in memory.
+
+``GossipDeltas`` calls ``offer`` during gossip, a peer's ``Pull`` leads to
+``offer_pulled``, and its ``NextPart`` to ``next_part``.
+
+The case is ``test_a_removed_member_returns_with_old_data`` in
+``tests/replication/compaction/test_deletes.py``.  All cases:
+``docs/internals/protocol/replication.md`` and
+``docs/internals/protocol/compaction.md``.
 
 Rules: R7, a pull is one atomic delta; R10, floor and full join; R13, proxy;
 R41, links between sites.
@@ -68,8 +92,10 @@ class _Transfer:
     index: int
     used_at: float
     dots_cursor: Cursor | None = None
-    """The cursor in the live dots of a full join; None if none is left to
-    list."""
+    """
+    Where the list of live versions of a full join goes on; None if none is left to
+    list.
+    """
     last_part: PartAnswer | None = None
     scale: int = 1
 
@@ -115,7 +141,13 @@ class DeltaSender:
         one_part: bool,
         staged: VersionVector = EMPTY,
     ) -> Delta | None:
-        """Make a delta; between sites, ``one_part`` allows only a small one."""
+        """
+        Make the delta for a peer that has the writes ``base``; None if it gets none
+        now.
+
+        Between sites, ``one_part`` allows only a small delta.  A node sends no delta
+        while it may have outdated values of keys that its peers have evicted.
+        """
         if self._replica_set.bypassed_by():
             return None
         is_cross_site = crosses_sites(self._members, peer)
@@ -150,8 +182,9 @@ class DeltaSender:
         replica = self._replica
         durable = replica.durable
         if leq(durable.vv, peer_vv):
-            # Even an empty delta of a proxy needs a base: the peer may have lost data
-            # since it asked (hole H5).
+            # Even an empty delta of a proxy needs a base, the writes that the peer must
+            # have to apply it.  The peer may have lost its data since it asked, and
+            # would then count writes as received that it lacks.
             actors = sorted(durable.vv)
             base = peer_vv if replica.holds_all else restrict(peer_vv, actors)
             return self._delta(base, durable, [])

@@ -1,5 +1,17 @@
 """
-Asks a peer for a delta outside the rounds of gossip, because its writes are needed now.
+Fetches a peer's writes at once, when waiting for the next round of gossip is too slow.
+
+A client writes at node A, and reads at node B before the write has arrived there.
+Gossip would bring it, but picks a random peer only twice a second.  So B pulls: it
+sends its version vector to A, and A answers with a delta, the writes that B lacks.
+
+A pull that is already under way does not help a new caller, because A may have answered
+it before the write.  So all callers that come meanwhile share the next pull.
+
+Reads call ``pull`` (``requests/freshness/``), and so does a replica that becomes the
+primary.  ``PushReceiver`` calls ``pull_soon`` when it finds a gap in the pushed writes.
+A large delta from another site needs this site's lock; see
+``messaging/site_routes.py``.
 
 Rules: R14, read; R41, links between sites.
 """

@@ -1,14 +1,29 @@
 """
-Joining a cluster: a new node asks its seeds, the members named by ``KVS_JOIN``, to add
-it.
+Lets an empty node join its cluster, and keeps it from founding a second one.
 
-A node that ``VIEW`` names may found the cluster.  Without a stored view it cannot tell
-a new cluster from a cluster that has grown since ``VIEW`` was written, so it asks its
-seeds, too.
+A new node asks its seeds, the members named by ``KVS_JOIN``, to add it.  The first node
+of a cluster has no member to ask, and takes its view from the setting ``VIEW``.  But
+that setting stays while the cluster grows::
+
+    node A starts with VIEW=A; B joins; PUT k0 v
+    A loses its disk, and restarts with VIEW=A and KVS_JOIN=B, while B is out of reach
+    GET k0    at A: as a new cluster of one, it would answer 404, not marked stale
+
+So a node without a stored view asks its seeds first, even if ``VIEW`` names it.  Until
+one adds it, it refuses clients and logs why.  When B answers, A joins and gets ``k0``.
+
+Neither a timeout nor one empty seed shows that the cluster is new: any silent seed may
+have the only data.
 
 Invariant: a joining node gives itself a view only if ``VIEW`` names it, and every seed
 has answered that it has no view.  Otherwise a member adds it, as for ``update_view``,
 and the view arrives with a message of that member.
+
+``Node`` calls ``start`` once and ``beat`` in each round, and reports ``obstacle`` as
+the reason why it is not ready.
+
+The cases are ``test_without_its_disk`` and ``test_an_empty_seed_is_not_enough`` in
+``tests/cluster/test_joins.py``.  All cases: ``docs/internals/protocol/membership.md``.
 
 Rule: R37, nodes that join by themselves.
 """

@@ -1,11 +1,33 @@
 """
-The compaction that can go on while some members are away.
+Keeps a queue or a cache from filling the disk while a member is away.
 
-An absent member may have any version, so a replica keeps all that a merge with such a
-version can need.  Seals, the tombstones that only replace older versions, are
-dropped, and so are the bytes of expired plain values.  The tombstones of evicted plain
-values stay until they exceed their budget; then a Bloom filter of their keys replaces
-them.
+Ordinary compaction waits until every member has confirmed a delete, so one absent
+member stops it.  Take a list ``jobs`` of 20 elements, while node 2 is cut off::
+
+    200 times    RPUSH jobs job; LPOP jobs
+
+The list stays short, but the pops leave tombstones for its rows (the internal keys with
+its elements), for as long as node 2 is away.
+
+Compacting as if node 2 were no member is not safe.  It may have written a key
+meanwhile, and an ordinary tombstone must still be there to win against that write.  So
+this module removes only what no merge can need:
+
+* Seals that the present members have.  A seal is a tombstone that replaces older
+  versions, but wins against no concurrent write.  Pops write seals, so the list above
+  keeps fewer than 25 internal keys.  On its return, node 2 gets a full join, a list of
+  all versions that still exist, and removes the jobs that were popped.  That is
+  costly, so seals stay while they are few.
+* The bytes of expired plain values, if they have at least ``FREED_BYTES_MIN``.
+* The tombstones of evicted plain values, once they exceed their budget.  A Bloom filter
+  of their keys replaces them, and a record (the bypass) names the absent members.  When
+  such a member returns, its writes of these keys are dropped.
+
+``Compactor`` finds that a dead member blocks compaction, and describes that as an
+``Absence``.  ``CompactionPasses`` then calls ``slices`` at the end of each pass.
+
+The case is ``test_queue_leaves_nothing`` in ``tests/protocol/test_absences.py``.  All
+cases: ``docs/internals/protocol/eviction.md``.
 
 Rules: R6, knowledge, applied and durable; R9, delete; R12, stable; R46, absent members.
 """
@@ -46,7 +68,7 @@ EVICTIONS_SHARE, FILTER_SHARE = 4, 64
 """The tombstones of evictions may take the cap divided by ``EVICTIONS_SHARE``.  The
 Bloom filter takes the cap divided by ``FILTER_SHARE``."""
 FILTER_BYTES_MIN, FILTER_BYTES_MAX = 4096, 16 * 2**20
-"""A byte holds about one key with 2 % of false positives."""
+"""Limits for the Bloom filter.  At one byte per key it has 2 % of false positives."""
 
 
 class Absence(NamedTuple):
@@ -76,7 +98,8 @@ class AbsenceCompaction:
         settings = self._runtime.settings
         self._cap = (settings.data_bytes_max or 0) if settings.evicts else 0
         self.freed_early = 0
-        """How many keys this node would have shown if their values were not freed."""
+        """How many keys had their value freed as expired, although this node would
+        still have shown it."""
         self._dead: frozenset[Name] = frozenset()
         self._bypassed_at: dict[Name, float] = {}
         """For each member: when this process last dropped tombstones of evictions
@@ -100,7 +123,7 @@ class AbsenceCompaction:
         self._dead = dead
 
     def prepare(self) -> None:
-        """Drop the progress that a new pass cannot build on."""
+        """Start the scans anew if no member is dead, or their work may be undone."""
         # Start over under a new actor: earlier slices may have been rolled back.
         if not self._dead or self._actor != self._replica.actor:
             self._reset()
@@ -213,7 +236,10 @@ class AbsenceCompaction:
     def _evictions(
         self, summaries: list[VersionSummary], upto: VersionVector
     ) -> list[Version]:
-        """Return the winners of the keys that have only evictions below ``upto``."""
+        """
+        Return the winning tombstone of each evicted key among ``summaries``, if
+        ``upto`` covers all versions of that key and the writes that they depend on.
+        """
         antichains = self._replica.antichains
         keys = {
             one.key: None

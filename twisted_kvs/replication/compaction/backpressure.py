@@ -1,6 +1,15 @@
 """
-Backpressure: seals (compaction's final tombstones) and bulk deletes wait for replicas
-that fall behind.
+Slows down bulk deletes and compaction, so that the other replicas can follow.
+
+Say that all disks are nearly full, and a client deletes many keys to make room.  A
+replica that receives the deletes in small pushes frees space with each of them.  One
+that falls too far behind must pull them as one large delta, which takes space before it
+frees any, and so may not fit.  So deletes, evictions and compaction wait for such a
+replica (``outruns_full_disk``).
+
+Compaction writes seals, the final tombstones of deleted keys, in large numbers.  It
+also waits for a healthy replica that would otherwise store them twice, from the pushes
+and from a delta (``outruns_pushes``).
 
 Rule: R6, knowledge, applied and durable.
 """

@@ -1,14 +1,36 @@
 """
-Compaction: garbage collection of tombstones and of the pasts of stable versions
-(R9 to R12).
+Frees the space of deleted keys, without bringing a deleted value back.
 
-A write is stable when every member has reported that it has it.  One replica then
-replaces stable tombstones by seals: tombstones that only remove older versions, and
-that all nodes can drop later.
+A delete leaves a tombstone, which must stay until every member has it.  Such a write is
+called stable.  But simply dropping a stable tombstone is wrong::
 
-A pass starts every few seconds; see ``store_pass.py``.  A member that is away blocks
-compaction, on purpose: it must still learn what was deleted.  ``absence.py`` has the
-compaction that goes on without that member.
+    B    PUT k old    at time 1
+    A    DELETE k     at time 2, without knowing of the PUT
+    both nodes keep both as siblings; the later delete wins, so k is gone
+    a node drops the tombstone, and k shows "old" again
+
+Dropping the siblings with it is not enough either.  Nodes compact at different times,
+so a late write could lose against the tombstone at one node and find none at another.
+
+So a delete is removed in two phases.  When all siblings of the key are stable, one
+replica, that with the lowest name, replaces them by a seal.  A seal is a tombstone that
+is replicated like any write, but wins against no concurrent write.  So dropping it
+changes no outcome, and each node does that once the seal is stable.  In the end,
+neither A nor B stores anything of ``k``.
+
+Expired values are sealed, too, once the clocks of all members have passed their time.
+A stable version also loses its past, the vector of the writes that it depends on.  And
+the actors (writer identities) of ended processes are retired, to keep vectors short.
+
+A member that is away blocks all this, on purpose: it must still learn what was deleted.
+``blocked_by`` names it, and ``absence.py`` has what can go on without it.
+
+``Node.beat`` calls ``beat``, which decides what may be removed, and starts a pass over
+the store (``store_pass.py``) at most every two seconds.
+
+The case is ``test_h04_a_beaten_value_does_not_rise_again`` in
+``tests/protocol/test_compaction.py``.  All cases:
+``docs/internals/protocol/compaction.md``.
 
 Rules: R9, delete; R12, stable; R20, retired actors; R27, expiry; R28, lost writes;
 R34, garbage collection in CRDTs.
@@ -82,7 +104,6 @@ class Compactor:
     _passes: CompactionPasses
 
     def __attrs_post_init__(self) -> None:
-        """Do nothing before the first ``beat``."""
         self._next_pass_at = self._next_retiring_at = self._backoff_ends = 0.0
         self._backoff_seals = 0
         """The backoff ends early when this many seals of other nodes have arrived."""
@@ -109,7 +130,7 @@ class Compactor:
 
     @property
     def compacted(self) -> int:
-        """Pasts dropped, plus keys whose seal was written or dropped."""
+        """How many pasts were dropped, plus how many seals were written or dropped."""
         return self._passes.compacted
 
     @property
@@ -155,7 +176,7 @@ class Compactor:
         Return writes that this node has not received although later writes name them.
 
         The node that made them is partitioned or has lost its disk.  Until they arrive,
-        or are given up, no node compacts what was written after them (H12).
+        or are given up, no node compacts what was written after them.
 
         :returns: for each actor the counter up to which writes are missing.
         """
@@ -287,11 +308,12 @@ class Compactor:
 
     def _retire(self, stable_vv: VersionVector) -> None:
         """
-        Retire the actors of processes that have ended.
+        Retire the actors of processes that have ended, so that messages need not list
+        them.
 
         Only the node that writes seals does this; a second node would do no harm.
-        Actors are collected for ``retire_interval_s``, because each generation is
-        stored forever.
+        Actors are collected for ``retire_interval_s``, because each set of retired
+        actors (a generation) is stored forever.
         """
         replica, now = self._replica, self._runtime.now()
         peers = [self._replica_set.of(peer) for peer in sorted(self._members.peers)]
@@ -323,7 +345,7 @@ class Compactor:
 
     def _passed_us(self, absent: frozenset[Name] = frozenset()) -> int:
         """
-        Return a time that the wall clocks of all but ``absent`` have passed.
+        Return a time that the wall clocks of all members but ``absent`` have passed.
         """
         clocks_us = [
             self._replica_set.of(peer).wall_us
@@ -350,7 +372,7 @@ class Compactor:
 
         await passes.run(goal, passed_us=passed_us, kept_from_us=kept_us, valid=valid)
         if goal.avoids_rewrites:
-            return  # No backoff for the values that it has left: deletes must go on.
+            return  # The disk is full: a backoff would delay the deletes that free it.
         if (passes.compacted - compacted) * USEFUL_SHARE < passes.examined - examined:
             # Back off: most keys cannot be compacted yet, so reading them again is
             # useless.

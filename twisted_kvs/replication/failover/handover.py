@@ -1,21 +1,37 @@
 """
-The handover by a node that stops, or that should not be the primary.
+Lets an operator stop the primary without losing writes or making clients wait.
 
-A primary keeps its role until its successor, the next replica in the failover order,
-has nearly all writes.  So clients do not wait for a large transfer.  Then it resigns,
-and passes on the remaining writes.
+The primary can be far ahead of its successor, the next replica in the failover order::
 
-A primary that keeps running moves to the back of the failover order instead.  It does
-so in two cases: a healthy replica waits at the preferred site, which is the site of the
-view's first member; or a second primary cannot connect to this one.
+    node 0    one transaction: SET lock first NX; MSET of 400 keys
+              the slow disks of the other replicas need 10 s to copy it
+    node 0    is told to stop
+    node 2    SET lock second NX    if node 0 just exits: OK, so two clients hold it
 
-A primary whose disk stalls cannot pass on its last writes.  It leaves the failover
-order without them, as if it had crashed, but only if the successor shows that its own
-disk works.
+It is not enough to resign at once and keep the port open.  The successor would have to
+copy the transaction before it takes over, and no command would run for 10 s.
+
+So the primary keeps its role, and gossips with its successor until that has nearly all
+writes.  Then it resigns, tells all members, and passes on the rest.  Clients are
+answered all the time, and the second ``SET`` returns nil.
 
 Invariant: the handover of a primary that stops ends only when its successor has all
 writes that clients may have seen, when there is no successor, when the successor has
-tried its disk again in vain, or after ``STALLED_S`` without progress.
+tried its disk again in vain (``successors.py``), or after ``STALLED_S`` without
+progress.
+
+``Node.leave`` calls ``begin`` when the node starts to drain, and ``Node.hand_over``
+calls ``finish`` before the port for peers closes.  ``Node.beat`` calls ``beat``, which
+moves the role away from a primary that keeps running:
+
+* If a healthy replica waits at the preferred site, that of the view's first member, or
+  if a second primary cannot connect to this one, the primary passes on its writes and
+  moves to the back of the failover order.
+* If its disk stalls, it cannot pass on its last writes.  It leaves the order without
+  them, as if it had crashed, but only if the successor shows that its own disk works.
+
+The case is ``test_large_transaction`` in ``tests/resp/test_handover.py``.  All cases:
+``docs/internals/protocol/redis-commands.md``.
 
 Rules: R23, the primary; R38, failover and handover; R39, sites.
 """
@@ -54,7 +70,9 @@ from .takeover import Takeover
 STALLED_S = 20.0
 """A handover fails if it makes no progress for this long."""
 QUICK_S = 0.1
-"""A successor that catches up within this time and two round trips is close enough."""
+"""
+The primary resigns once its successor catches up within this time and two round trips.
+"""
 RETURN_S, RETURN_MAX_S = 15.0, 960.0
 """The failback delay: how long a replica of the preferred site must be healthy before
 it gets the role.  Each handover doubles this time, so that the role does not flap with
@@ -193,7 +211,11 @@ class Handover:
                 raise
 
     async def _hand_over(self, *, may_return: bool) -> None:
-        """:param may_return: whether this node may become the primary again."""
+        """
+        Let the successors catch up, resign, and pass on the remaining writes.
+
+        :param may_return: whether this node may become the primary again.
+        """
         order, takeover, runtime = self.primary_order, self.takeover, self.runtime
         orders = order.with_sites()
         # With ``KVS_REDIS_LOCAL`` and no site, a replica runs Redis commands without a
@@ -227,8 +249,8 @@ class Handover:
         self, orders: list[PrimaryOrder], *, is_final: bool = False
     ) -> str | None:
         """
-        Pass on writes repeatedly, until a round is quick or no quicker than the last;
-        return the obstacle if that fails.
+        Pass on the writes, then those made meanwhile, and so on, until a round is quick
+        or no quicker than the last.  Return None, or the reason why that has failed.
         """
         quick_s, before_s = QUICK_S + 2 * self.members.longest_delay_s(), math.inf
         with self.primary_order.handing_over():
@@ -248,7 +270,8 @@ class Handover:
         is_final: bool = False,
     ) -> str | None:
         """
-        Gossip until the successors have all writes so far; else return why not.
+        Gossip until the successors have all writes so far.  Return None, or the reason
+        why they do not have them.
 
         :param is_final: whether this is the last chance to pass the writes on.  Only
             then does the node wait for replicas that have no room or no place.

@@ -1,11 +1,14 @@
 """
-The replicas to which a handover passes this node's writes, and how long it waits for
-one that cannot be the primary now.
+Decides to which replicas a stopping primary passes its writes, and how long it waits.
 
-Say that a delta did not fit on the disk of the only other replica.  The operator frees
-space, and stops the primary at once.  The replica refuses deltas for 5 s.  A primary
-that gave up before then would take acknowledged writes with it.  A wait for a replica
-that stops would be in vain, however.  So the replica's hindrance decides:
+Say that a delta (a batch of missing writes) did not fit on the disk of the only other
+replica.  The operator frees space, and stops the primary at once.  The replica refuses
+deltas for 5 s.  A primary that gave up before then would take acknowledged writes with
+it.  But to wait for every replica is wrong, too: one that stops will never take the
+writes.
+
+So a replica that cannot be the primary names the reason, its hindrance, in its
+messages.  ``Handover`` waits according to that reason:
 
 - A full disk or a locked database is tried again: wait for that try.
 - A stall may end at any moment, and a replica that drains or catches up stores writes:
@@ -13,6 +16,8 @@ that stops would be in vain, however.  So the replica's hindrance decides:
 - A replica that stops never returns: do not wait for it.
 - A replica that names no reason runs in a cluster with an older release: wait for one
   try of a full disk.
+
+All cases: ``docs/internals/protocol/redis-commands.md``.
 
 Rule: R38, failover and handover.
 """
@@ -84,7 +89,9 @@ class Successors:
         ]
 
     def has_room(self, name: Name) -> bool:
-        """Whether no failed commit or delta keeps a replica from storing writes."""
+        """
+        Whether a replica can store writes, or only a stall or its drain hinders it.
+        """
         state = self.replica_set.of(name)
         may_end_soon = state.hindrance in (Hindrance.DISK_STALLED, Hindrance.DRAINING)
         return state.keeps_up or may_end_soon
@@ -119,7 +126,7 @@ class Successors:
             case Hindrance.DISK_STALLED:
                 return f"the disk of {name} stalls"
             case None if falls_behind(state.place):
-                # An older release says this much by its place.
+                # An older release names no hindrance, but its place shows a full disk.
                 return f"the disk of {name} is full"
         return None
 

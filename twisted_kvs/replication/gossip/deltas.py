@@ -1,8 +1,9 @@
 """
 Decides which writes travel within a gossip exchange, and applies those that arrive.
 
-A delta stays out of the exchange if it is too large: its receiver then pulls it.  It is
-not sent at all while a push is bringing a large value that it would repeat.
+A delta is the set of writes that a peer lacks.  It stays out of the exchange if it is
+too large: the peer then pulls it in parts.  It is not sent at all while a push is
+bringing a large value that the delta would repeat.
 
 Rules: R12, stable; R41, links between sites.
 """
@@ -127,7 +128,8 @@ class GossipDeltas:
         self, peer: Name, delta: Delta, vectors: Vectors, asked_at: float | None
     ) -> None:
         """
-        Apply a peer's delta, then take its vectors as its report.
+        Apply a peer's delta.  Then take the peer's vectors as its report, the writes
+        that compaction may count as confirmed by it.
 
         :param asked_at: when this node asked for the delta, if it did.
         """

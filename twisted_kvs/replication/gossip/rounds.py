@@ -1,9 +1,12 @@
 """
 Chooses the peers with which a node gossips in each round.
 
-One peer is drawn at random, so that writes spread.  The others are chosen so that the
-node learns who is alive, how far away, and whether a removed member knows of its
-removal.
+One peer is drawn at random, so that writes spread.  Members that are believed dead take
+part in the draw: after a partition has healed, each side still believes the other dead.
+
+The node also contacts members that have been silent, to learn whether they are alive;
+new members, to measure their distance; and removed members that may not know of their
+removal.  ``Node.beat`` calls ``round`` twice a second.
 
 Rules: R16, view; R19, gossip.
 """

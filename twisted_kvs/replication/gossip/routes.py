@@ -48,7 +48,10 @@ class GossipRoutes:
         self.idle_peers.exchanged(peer, began_at, answer.header.digest)
 
     def objects_to_fetch(self, peer: Name, hello: Hello) -> bool:
-        """Whether a peer asks for the site's lock, and this node refuses it."""
+        """
+        Whether a peer asks for the site's lock for fetching a large delta from another
+        site, and this node refuses it.
+        """
         # A node with a full disk does not compete for the site's lock: it would fetch
         # in vain, and hold up its site.
         may_object = hello.fetches and not self.committer.falls_behind

@@ -1,7 +1,11 @@
 """
-Records what gossip tells a node about a peer: its writes, its view and its cuts.
+Records what gossip tells a node about a peer: which writes it has, its view, and which
+writes it has given up as lost (its cuts).
 
-Compaction, catch-up and the bound on staleness all rely on this knowledge.
+Compaction, catch-up and the bound on staleness all rely on this knowledge.  Most
+exchanges carry only a digest, a hash of the version vector and the view.  If a peer's
+digest equals this node's own, the peer has the same writes.  Both should then have the
+same data, too, so this module also compares their checksums and logs a difference.
 
 Rules: R12, stable; R15, roles; R17, self-check; R28, lost writes;
 R34, garbage collection in CRDTs.
@@ -143,7 +147,7 @@ class PeerVectors:
         replica_set.learn_report(peer, vectors)
         if not replica.holds_all:
             # Record both vectors: the peer's version vector may cover a write without
-            # the writes that it depends on (H7).
+            # the writes that it depends on.
             replica.hear_clock(vectors.clock)
             replica.hear_clock(vectors.vv)
         return True
@@ -158,8 +162,7 @@ class PeerVectors:
         :param asked_at: when this node asked for the peer's digest, if it did.
         """
         replica_set, vv = self.replica_set, mine.vv
-        # Take the view that went into the digest: the peer may not know a later one
-        # (R15).
+        # Take the view that went into the digest: the peer may not know a later one.
         self.members.record_view(peer, mine.view)
         self.messenger.learn_vv(peer, vv)
         # Check ``keeps``, because this node may have just begun to drop its data.

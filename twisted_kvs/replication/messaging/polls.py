@@ -1,10 +1,25 @@
 """
-Lets a node pull, by long polling, from an undiallable member: one that is alive but
-accepts no connection, as behind NAT.
+Lets a node fetch many writes from a member that accepts no connections, as behind NAT.
 
-The undiallable member keeps one ``Poll`` open at the node.  The node answers it with a
-``Call``, which carries its ``Pull`` or ``NextPart``.  The next poll carries the answer
-to that request.  So the delta is made, stored and resumed like any other delta.
+Such a member is called undiallable.  It can still send small deltas (batches of missing
+writes) in the gossip that it starts.  But the receiver must pull a large delta, part by
+part::
+
+    node 1    MSET of 100 keys, during a partition; that takes many parts
+    the partition heals, but only node 1 can open connections
+    node 0    cannot connect to pull them, and would never get the keys
+
+So node 0 asks node 1, during gossip, for long polling.  Node 1 keeps one ``Poll`` open
+at node 0.  Node 0 answers it with a ``Call``, which carries its request, a ``Pull`` or
+``NextPart``.  The next poll carries the answer to that request.  Pushing the parts
+would need a second protocol for their pace, retries and resumption.  With polls, the
+delta is made, stored and resumed like any other, and all 100 keys appear at once.
+
+``Pulls`` and ``DeltaReceiver`` send their requests through ``ask``, which connects as
+usual if it can.  At the undiallable member, ``GossipRoutes`` starts ``poll``.
+
+The case is ``test_it_arrives`` in ``tests/protocol/test_undiallable.py``.  All cases:
+``docs/internals/protocol/requests.md``.
 
 Rules: R7, a pull is one atomic delta; R23, the primary.
 """

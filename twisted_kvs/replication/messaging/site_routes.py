@@ -1,10 +1,27 @@
 """
 Saves bandwidth on the network between sites.
 
-Only the node that holds its site's ``SiteFetchLock`` fetches large deltas from other
-sites.  Sites that know each other's present state are idle, and gossip only as often as
-the failure detector needs, through one node each, their *gateways*.  Neither measure is
-needed for safety: if either fails, the same bytes are sent between sites twice.
+Two sites are cut apart, and one of them writes 80 values of 20 kB.  After the heal,
+each replica of the other site would fetch these 1.6 MB for itself, over the slow line.
+So a node needs its site's ``SiteFetchLock`` to fetch a delta (a batch of missing
+writes) of more than ``SMALL_BYTES`` from another site.  With the lock, it first pulls
+from its own site, and only the rest over the line.  So the values cross the line once.
+A fixed node for this job would not do, because it may be the one that cannot reach the
+other site.
+
+Idle nodes would also gossip across the line twice a second, only to find nothing new.
+So sites that know each other's present state count as idle (``IdleRemotePeers``).  They
+gossip only as often as the failure detector needs, through one node each, their
+gateways, which pass the signs of life on.  A line then carries less than 2 kB/s.
+
+Neither measure is needed for safety: if one fails, more bytes cross the line.
+
+``Pulls`` takes the lock, and ``GossipRounds`` calls ``thin_out`` and ``detours`` in
+each round.
+
+The cases are ``test_once`` and ``test_traffic`` in
+``tests/replication/test_site_links.py``.  All cases:
+``docs/internals/protocol/replication.md``.
 
 Rules: R12, stable; R41, links between sites.
 """

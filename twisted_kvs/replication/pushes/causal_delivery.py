@@ -1,10 +1,26 @@
 """
-Causal delivery of the writes that another site pushes.
+Keeps the clients of one site from waiting for writes that still travel from another.
 
-Pushes of different nodes overtake each other.  A client that saw a write before the
-writes that it depends on would wait for another site with its next read, and so would
-all Redis clients of its node.  So the receiver delays such a push, and the clients need
-not wait.
+The pushes of different nodes overtake each other.  Nodes 0 and 1 are at one site, and
+node 2 is far away::
+
+    node 0    writes twice; the second push to node 2 waits for the answer to the first
+    node 1    has both writes, and makes a third, which depends on them
+    node 2    gets the third write before the second
+
+If node 2 showed the third write, its reader's causal payload would name the second.
+That client's next read would wait for the other site.  So would all Redis clients of
+the node, because they share one payload.
+
+So node 2 holds the push back until it has the writes that the push depends on.  Its
+clients see the older value a little longer, and do not wait.  To drop the push and pull
+instead would cost another round trip, although the missing write is about to arrive.
+
+``PushReceiver`` calls ``in_causal_order`` for each push from another site, and pulls if
+the time limit passes.
+
+The case is ``test_writes_of_two_far_nodes`` in ``tests/protocol/test_sites.py``.  All
+cases: ``docs/internals/protocol/sites.md``.
 
 Rules: R21, batches; R39, sites; R52, long steps.
 """
