@@ -1,12 +1,14 @@
 """
-Refuses a call with too many items before it is decoded.
+Refuses a shop's call with too many items before head office decodes it.
 
 A list of three million empty batches takes 40 kB in gzip.  msgspec checks a list's
 ``max_length`` only after it has decoded the list, which stalls head office for seconds.
-So head office first counts the marks: commas, and opening brackets and braces.
+So ``links/office.py`` first calls ``check_shape``, which counts the marks of the JSON
+text: commas, and opening brackets and braces.
 
-A pushed JSON document may have millions of marks, too.  It is valid, and stays
+A mirrored JSON document may have millions of marks, too.  It is valid, and stays
 undecoded.  So the marks in the strings and raw values of a call do not count.
+``tests/links/test_call_limits.py`` has both kinds of call.
 """
 
 from __future__ import annotations
@@ -24,12 +26,14 @@ from .calls.ends import ANSWERS
 from .gzip_messages import decode
 
 MARKS_MAX = 250_000
-"""Head office decodes so many in some hundredths of a second."""
+"""
+Limit for the marks of a call; decoding this many takes some hundredths of a second.
+"""
 ITEMS_MAX, STEPS_MAX = 4096, 20_000
 """The search for strings and raw values looks at so many items of a list, and at so
 many fields and items in all.  A shop's largest batch has less than half of each."""
 _LIST_STEPS = 50
-"""Taking a list apart takes as long as so many steps."""
+"""Taking one list apart counts as this many steps."""
 _CONTENT = inspect.RawType, inspect.StrType
 _Typed: TypeAlias = tuple[Raw, inspect.Type]
 

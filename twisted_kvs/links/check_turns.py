@@ -1,9 +1,14 @@
 """
-Lets only a few shops check their mirrors at once, without I/O.
+Lets only a few shops check their mirrors at once.
 
-An import at head office asks 1,000 shops for a check, and all hear of it within 30 s.
-Each check makes head office read every price, so it would answer no other client.
-Instead, a shop hears of the request only when it gets a turn.
+A check compares all mirrored keys of a shop with those at head office.  An import at
+head office asks 1,000 shops for a check, and all would hear of it within 30 s, in the
+answers to their status reports.  Each check makes head office read every price, so it
+would answer no other client.
+
+Instead, a shop hears of the request only when it gets a turn.  ``LinkReports.save``
+calls ``may_hear`` for each report.  ``test_shops_take_turns`` in
+``tests/links/test_reports.py`` plays this with twelve shops.
 """
 
 from __future__ import annotations
@@ -25,7 +30,7 @@ class CheckTurns:
         """When the turn of each shop ends."""
 
     def may_hear(self, shop: str, report: Report, check: str, now: float) -> bool:
-        """Return whether the answer to a report may name the id ``check``."""
+        """Return whether the answer to a report may ask for the check with this id."""
         mirrors = [one for one in report.rules if one.rule.is_mirror]
         if report.check == check:
             if not any(one.is_checking for one in mirrors):

@@ -1,12 +1,20 @@
 """
-Compares the shop's wall clock with that of head office, and notices jumps, without I/O.
+Notices wrong clocks, which make mirrored keys expire too early or too late.
 
-Head office runs ``SET price:tea 5 EX 600``, and the shop's clock is an hour ahead.  A
-TTL travels as a point in time, so the shop never shows the price.  When the clock is
-corrected, the key stays deleted, and no change in the feed brings it back.
+Head office runs ``SET price:offer 1 EX 600``, and a shop mirrors the key.  A TTL
+travels as a point in time.  When the shop's clock jumps an hour ahead, the key expires
+there.  Correcting the clock is not enough: the key stays deleted, and head office's
+change feed has nothing to report.
 
-So mirrors are not live while the clocks differ, and they check themselves after a clock
-has changed.
+So a mirror does not count as live while the clocks differ.  After a clock has changed,
+and the two agree again, the mirror compares its ends (``mirrors/checks.py``), which
+brings the price back.
+
+``Link`` calls ``Clocks.look`` twice a second, and ``compare`` with each answer of head
+office to a report.  ``NodeLinks`` watches head office's own clock with ``Jumps``.
+
+The case is ``test_keys_that_have_expired_early_return`` in
+``tests/links/test_status.py``.
 """
 
 from __future__ import annotations
@@ -52,7 +60,13 @@ class Clocks:
             self.changes += 1
 
     def compare(self, office_s: float, *, wall_s: float, took_s: float) -> None:
-        """Take the time in an answer that arrives at ``wall_s``, after ``took_s``."""
+        """
+        Update the difference between the clocks from an answer of head office.
+
+        :param office_s: head office's time in the answer.
+        :param wall_s: the shop's time when the answer has arrived.
+        :param took_s: how long the call has taken.
+        """
         # Head office has read its clock at some moment while the call was under way.
         least_s, most_s = wall_s - took_s - office_s, wall_s - office_s
         if not least_s - SLACK_S <= self._ahead_s <= most_s + SLACK_S:

@@ -120,7 +120,11 @@ class FleetCommands:
         return ChangedLinks(links=links, deleted_keys=deleted, has_more=has_more)
 
     async def _removed(self, shop: Shop) -> Shop:
-        """Return a shop's last record.  A push that has never run owns no keys."""
+        """
+        Return a shop's record after its removal.
+
+        A ``--push`` that has never run owns no keys, so ``former`` leaves it out.
+        """
         if shop.state == "removed":
             return shop
         store, shop = self.registry.store, changes.retired(shop, "removed")

@@ -48,7 +48,7 @@ class LinkFile(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
 
     @property
     def id(self) -> str:
-        """Differs for each ``kvs link add``, and is no secret."""
+        """An id that differs for each ``kvs link add``, and is no secret."""
         return hashlib.blake2b(self.token.encode(), digest_size=8).hexdigest()
 
     @property

@@ -1,10 +1,20 @@
 """
-Answers the requests of shops at head office.
+Answers the requests of shops at head office, and keeps each shop to its own rules.
 
-Invariant: a shop gets only the calls that a rule (a mirrored prefix or moved list) in
-its record needs, and each only for the keys of that rule.  It can add to a list that it
-sends to, but never read it.  For a queue that its record lacks, such as a dropped one,
-it can only settle a batch that this queue has left.
+A rule is one mirrored prefix or moved list.  All shops with ``--send orders`` add to
+one list, so a stolen shop that could read this list would see the orders of all others.
+Rights for Redis commands could not say "add to this list, but never read it".  So a
+shop sends no commands, but the calls of ``calls/``, each of which names its rule.
+
+Invariant: a shop gets only the calls that a rule in head office's record of that shop
+needs, and each only for the keys of that rule.  ``Accept`` for ``send orders`` adds
+elements; ``Offer`` for the same rule would read them, and gets 403.  For a queue that
+the record lacks, such as a dropped one, the shop can only settle the last batch: find
+out whether it has arrived, and remove it from its source.
+
+``NodeLinks.answer_shop`` calls ``Office.answer`` for each ``POST /v1/link``.
+``test_each_call_needs_its_rule`` in ``tests/links/test_office.py`` tries the calls with
+each kind of rule.
 """
 
 from __future__ import annotations
@@ -66,7 +76,10 @@ out, and they would dial again and again."""
 UPLOAD_BYTES_MAX = 2 * MESSAGE_BYTES_MAX
 """Limit for the uploads that this node joins in its memory at once."""
 UNANNOUNCED_BYTES_MAX = 8 * 1024
-"""The slowest line carries such a page before its rule would count as behind."""
+"""
+A longer page of a feed is announced first, so that the shop knows that it is behind.
+The slowest line carries a page of this size before its rule counts as behind.
+"""
 _NOTICE = gzip_messages.encode(Page([], "", live=False))
 """A page without a checkpoint tells the shop that a long page follows."""
 _CALLS = reduce(or_, ANSWERS)
@@ -283,7 +296,8 @@ class _FeedBody:
     """
     The body of the answer to ``Follow``, as ``Chunks``.
 
-    It ends before the pages of ``WINDOW_S`` exceed the call's ``answer_bytes_max``.
+    It ends before the pages of ``WINDOW_S`` exceed the call's ``answer_bytes_max``, so
+    that they do not pile up in the buffers of a slow line (``line/paced_feeds.py``).
     """
 
     _read: Callable[[], Awaitable[Page]]

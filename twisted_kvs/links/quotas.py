@@ -43,7 +43,9 @@ def store_for(store: LinkStore, shop: Shop, call: Call[Any]) -> LinkStore:
     if not (shop.quota and isinstance(call, RuleCall) and _is_own(call.rule)):
         return store
     if store.node.protocol.version < LINK_PROTOCOL:
-        return store  # An import has brought the quota; 0.8.0 would refuse the write.
+        # An import has brought this quota.  Ignore it, because a member of 0.8.0
+        # would refuse a write that has one.
+        return store
     rules = dict.fromkeys([call.rule, *filter(_is_own, shop.rules())])
     holdings = tuple(_holding(store, shop.name, rule) for rule in rules)
     end, replaces = MirrorEnd(store, shop.name, call.rule), None

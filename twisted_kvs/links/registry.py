@@ -1,9 +1,16 @@
 """
-Reads and writes the records of the shops at head office.
+Stores head office's record of each shop, so that no two changes miss each other.
 
-Two operators add rules at two nodes, and each rule overlaps only with the other.  Both
-would pass their check.  So each write of a record also writes ``SHOPS_VERSION``, on the
-condition that this key is as it was before the records were read.
+Two operators, at two nodes, let ``outlet`` and ``shop7`` each receive the same list
+``tasks``.  Only one shop may, but each request finds the list free.  A condition on the
+shop's own record would not help, since the two requests write different records.
+
+So each write of a record also writes the key ``SHOPS_VERSION``, on the condition that
+this key is as it was before the records were read.  The slower request fails that
+condition.  ``updating`` runs it again, and it then finds the other rule and is refused.
+
+``Office`` calls ``shop_of`` for each call of a shop, and ``FleetCommands`` calls
+``updating``.  The case is ``test_two_operators`` in ``tests/links/test_registry.py``.
 """
 
 from __future__ import annotations
@@ -53,7 +60,9 @@ class Records:
 
     shops: dict[str, Shop] = field(default_factory=dict)
     etags: dict[str, str] = field(default_factory=dict)
-    """By the name of a shop; missing after this node has written its record."""
+    """
+    The ETag of each record by shop; missing after this node has written the record.
+    """
     version: str = ""
     read_at: float = -math.inf
 
@@ -71,7 +80,7 @@ class Registry:
         return decoded(value_of(read), Shop)
 
     async def version(self) -> str:
-        """Return an ETag that changes with each record."""
+        """Return an ETag that changes with each write of any shop's record."""
         return (await self.store.read(SHOPS_VERSION)).etag
 
     async def read(self) -> Records:
@@ -137,7 +146,8 @@ class Registry:
     async def write(self, records: Records, shops: Iterable[Shop]) -> None:
         """Store new records, and admit the refused rules that overlap no more."""
         new = {one.name: one for one in shops if one != records.shops.get(one.name)}
-        # A new shop ends no overlap, and a thousand may come.
+        # Skip the search if all shops are new: they end no overlap, and a thousand may
+        # make their first contact at once.
         if not new or any(name in records.shops for name in new):
             new |= {one.name: one for one in changes.admitted(records.shops | new)}
         batch, writes = list[Shop](), list[Write]()

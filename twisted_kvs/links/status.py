@@ -1,16 +1,31 @@
 """
-What an end remembers of a link's reports, and what it shows of them, without I/O.
+Keeps the status of a link true across restarts, and notices two shops with one file.
 
-A report has only the present.  A shop that restarts during a cut knows neither its
-checkpoints nor when the cut began, and after the cut its reason is gone.  So an end
-joins each report with the one before.
+A shop's link reports its state to both ends, the shop's own cluster and head office.
+Storing only the last report is not enough::
 
-An installer gives two shops the same file.  The second is held like a replaced machine,
-and ``--continue`` would delete the first one's sales.  The difference is that a
+    the line is cut     the shop changes sale:a, sale:b and sale:gone
+    the shop restarts   its link cannot ask head office which changes have arrived
+    SET sale:c 1        the report knows neither what waits nor when the cut began
+
+So ``joined`` merges each report with the stored one.  That still has the checkpoint of
+the change feed that head office had reached, and the time of the cut.  The shop can
+thus show that four keys wait, and since when.  The reason for a cut outlasts the cut in
+the same way.
+
+The earlier reports also reveal a second shop with the same link file.  Its mirror
+holds, that is, waits for an operator, just as on a replaced machine.  But ``kvs link
+resume --continue`` would then delete the first shop's sales.  The difference is that a
 replaced machine stays silent.  So head office remembers which clusters have reported
-lately, and a file is shared once one of them reports again after another.
+lately.  A file is shared once one of them reports again after another.  The link takes
+no choice until the other cluster is silent.
 
-All stored times are those of this end's wall clock.
+``LinkReports`` (``ends/reports.py``) calls ``joined`` for each report, and ``shown``
+for the status and the metrics.  All stored times are by this end's wall clock.  This
+module does no I/O.
+
+The cases are ``test_a_restart_during_a_cut`` in ``tests/links/test_status.py``, and
+``test_all_ends_name_it`` in ``tests/links/test_shared_files.py``.
 """
 
 from __future__ import annotations
@@ -37,11 +52,17 @@ from .fleet.shops import Shop, Standing
 SILENT_REPORTS = 2.5
 """A link counts as cut off if no report has come for so many of its intervals."""
 JUMP_S = 60.0
-"""A smaller jump of an end's clock looks like a report that was delayed."""
+"""A smaller jump of an end's clock is ignored: it looks like a delayed report."""
 OTHERS_MAX = 4
-"""How many other clusters head office remembers for one name; one is enough to hold."""
+"""
+How many other clusters head office remembers for one shop's name.  One is enough to
+hold the link.
+"""
 RUNS_MAX = 3
-"""How many runs of a link an end remembers the repairs of."""
+"""
+An end remembers the repair counts of this many runs of a link.  A run lasts from one
+start of the link to the next.
+"""
 SHARED_FILE = (
     "two shops use the same link file; give one of them a file with another name "
     "(kvs link add)"
@@ -79,7 +100,10 @@ class StoredReport(Struct, frozen=True, omit_defaults=True):
         return abs(now - self.at) > SILENT_REPORTS * self.report.every_s
 
     def other_clusters(self, now: float) -> Literal["none", "recent", "active"]:
-        """Return the value for ``Reported.others``."""
+        """
+        Return whether another cluster uses the shop's name: "recent" if one has
+        reported lately, and "active" if the two report in turn.
+        """
         others = [one.is_active for one in self.others if now < one.silent_at]
         return "active" if any(others) else "recent" if others else "none"
 
@@ -113,7 +137,9 @@ class LinkStatus(Struct, frozen=True):
     behind_since: float | None
     """When the link was last known to be live; None while it is."""
     last_reason: Reason | None
-    """The last reason that no rule has any more."""
+    """
+    The latest reason why a rule was not live, unless a rule still has that reason.
+    """
     is_shared: bool
     """Whether two clusters use the link's file."""
     can_check: bool

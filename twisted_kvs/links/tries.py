@@ -1,13 +1,16 @@
 """
-Remembers how the tries of one rule have ended, and when to try again, without I/O.
+Keeps a refused rule of a link from trying again several times a second.
 
-Head office is at its cap, and refuses a shop's sales for a day.  Each try opens a feed,
-which takes a TLS handshake, and may get a step further before it is refused.  If that
-step counted as a success, the shop would try four times a second, and its reason would
-come and go, with a report each time.
+Head office refuses a shop's orders for a day.  Each try opens a change feed, which
+takes a TLS handshake, and may get a step further before it is refused.  An ordinary
+backoff would count that step as a success.  The shop would then try four times a
+second, and the reason in its status would come and go, with a report each time.
 
 So a refusal stands until the rule has caught up, or has run for ``SETTLE_S``.  The
 longer it stands, the longer the rule waits between its tries.
+
+``Link`` calls ``begin``, ``fail`` and ``wait_s`` around each try of a rule.
+``test_tries_become_rare`` in ``tests/links/test_status.py`` plays such a refusal.
 """
 
 from __future__ import annotations
@@ -47,13 +50,13 @@ def backoff_s(failures: int, limit_s: float, rng: Random) -> float:
 
 @dataclass(eq=False)
 class Tries:
-    """A transfer, and how its last try has ended."""
+    """The mirror or queue of one rule, and how its last try has ended."""
 
     transfer: Transfer
     error: KVSError | None = None
     hold: Hold | None = None
     assess_at: float = 0.0
-    """When the hold may be counted again."""
+    """When a held rule may count again what going on would delete or repeat."""
 
     def __post_init__(self) -> None:
         self._failures, self._failing_since = 0, 0.0

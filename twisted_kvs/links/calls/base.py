@@ -26,8 +26,10 @@ class Call(
     """A request to one end of a link."""
 
     answer_bytes_max: Count = 0
-    """Set by the ``Line``: head office refuses to send more compressed bytes at once,
-    with ``AnswerTooLong``.  0: no limit."""
+    """
+    The most compressed bytes that the answer may have; 0: no limit.  ``Line`` sets it,
+    and head office sends ``AnswerTooLong`` in place of a longer answer.
+    """
 
 
 class RuleCall(Call[Answer], frozen=True):

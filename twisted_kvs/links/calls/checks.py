@@ -1,9 +1,9 @@
 """
 The calls that compare the two ends of a mirror; 0.8.0 lacks them.
 
-They walk the keys of the mirror, or the items of one large value, in an order that
-both ends share.  A *place* in that order is a text.  The empty text is the beginning
-where a walk starts, and the end where a walk stops.
+They walk the keys of the mirror, or the items of one large value, in an order that both
+ends share.  A place is a cursor in that order, as a text.  The empty text means the
+beginning in ``after``, and the end in ``last``.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class KeyDigests(Message, frozen=True):
 
 
 class ListRanges(RuleCall[Ranges], frozen=True):
-    """Divide what follows a place at the source into ranges, and return the first."""
+    """Return the source's next ranges after a place, each with a digest."""
 
     after: Cursor
     value: Change | None = None

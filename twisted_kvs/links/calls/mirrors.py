@@ -20,7 +20,7 @@ records that partitions have left."""
 NO_JSON = Raw()
 """A field is left out of a message only if it is this very object."""
 NEVER = 2**53 - 1
-"""As the room that a key needs: the target refuses it for another reason."""
+"""The room that a key needs if the target refuses it for another reason than room."""
 Name: TypeAlias = Annotated[str, Meta(max_length=3 * NAME_BYTES_MAX)]
 """What follows the prefix in a key, percent-encoded."""
 Cursor: TypeAlias = Annotated[str, Meta(max_length=2**17)]
@@ -40,7 +40,10 @@ class Change(Message, frozen=True):
     is_large: bool = False
     """Whether ``write`` lacks the items; fetch them with ``ReadPart``."""
     shape: Text = ""
-    """Set if this is a patch of a large collection; see ``commands/patches.py``."""
+    """
+    Set for a large collection in pages: an id that changes when the collection is
+    replaced.  Patches need an unchanged shape; see ``commands/patches.py``.
+    """
     spans: Spans = []
     """The parts of the collection that have changed."""
     items: Raw = NO_JSON
@@ -66,7 +69,11 @@ class Page(Message, frozen=True, eq=False, weakref=True):
 
 
 class Progress(Message, frozen=True):
-    """The progress record of a mirror, stored at its target."""
+    """
+    The progress record of a mirror, stored at its target.
+
+    ``mirrors/record.py`` shows one before and after a write.
+    """
 
     id: Text = ""
     """Random, so that the records of two sides of a partition differ."""
@@ -100,7 +107,7 @@ class Part(Message, frozen=True):
     etag: str = ""
     """The key's ETag; empty if the key has changed while this part was read."""
     shape: str = ""
-    """Set for a collection in pages."""
+    """The shape of the value, if it is a collection in pages; else empty."""
 
 
 class Names(Message, frozen=True):
@@ -111,7 +118,7 @@ class Names(Message, frozen=True):
 
 
 class Updated(Message, frozen=True):
-    """What a target has made of an ``Update``."""
+    """The answer to ``Update``: the new record, and the keys that were left out."""
 
     stored: Stored
     refused: dict[str, int] = {}
@@ -219,7 +226,10 @@ class AskRoom(RuleCall[Room], frozen=True):
 
 
 class ReadKeys(RuleCall[States], frozen=True):
-    """Return the first of some keys; fail if writes of ``since`` are missing."""
+    """
+    Return the states of as many ``names`` as fit into an answer.  Fail if writes of
+    ``since`` are missing.
+    """
 
     since: Cursor
     names: Annotated[list[Name], Meta(min_length=1, max_length=KEYS_MAX)]

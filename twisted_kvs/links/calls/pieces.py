@@ -24,8 +24,11 @@ PIECE_BYTES_MIN = 1024
 """Each piece but the last has at least so many bytes.  This bounds the keys of an
 upload, and a shorter piece of a download might hold only zlib's tables."""
 WINDOW_S = 2.5
-"""A request, an answer or a burst of pages should occupy the line for this long.  An
-order waits for up to three of them."""
+"""
+A request, an answer or a burst of pages should occupy the line for this long.  The
+bytes that the line carries in this time are its window.  An order waits for up to three
+windows.
+"""
 VERSIONS_MAX = 8
 """Limit for the versions of one answer that a shop downloads side by side.  Each node
 of head office computes the answer at another time, and so may have its own version."""
@@ -98,7 +101,7 @@ class FetchPiece(RuleCall[Piece], frozen=True):
     id: Annotated[str, Meta(max_length=32)]
     """Names the download, so that no node answers with that of an earlier call."""
     asked: Raw
-    """The call."""
+    """The JSON of the call whose answer is fetched."""
     held: Annotated[dict[Digest, Count], Meta(max_length=VERSIONS_MAX)] = {}
     """How many bytes the shop has of each version of the bulk."""
     allowed = KINDS

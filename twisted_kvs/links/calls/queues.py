@@ -17,7 +17,11 @@ RECEIVED_MAX = 100
 
 
 class Batch(Message, frozen=True):
-    """Describes some elements of a queue that move together."""
+    """
+    Describes some elements of a queue that move together.
+
+    ``ends/queues.py`` shows the stored batches before and after one crosses the link.
+    """
 
     id: Text = ""
     number: Count = 0
@@ -28,7 +32,10 @@ class Batch(Message, frozen=True):
     digests: Annotated[list[bytes], Meta(max_length=ELEMENTS_MAX)] = []
     """At the source, until the elements are removed: a hash of each element."""
     given_up: tuple[Count, Count] = (0, 0)
-    """An operator has last gone on without the elements between these two totals."""
+    """
+    The elements between these two totals were lost, and an operator has chosen to go on
+    without them.  Only the last such choice is kept.
+    """
 
     def lost_after(self, total: int) -> int:
         """Return how many elements a target at ``total`` lacks, if not given up."""
@@ -44,10 +51,14 @@ class Offered(Message, frozen=True):
     batch: Batch | None = None
     elements: list[bytes] = []
     is_repeat: bool = False
-    """Whether the elements were offered before, so that a node may have them."""
+    """
+    Whether the elements were offered before, so a node of the target may have them.
+    """
     conflict: Batch | None = None
-    """The source's last batch, if it differs from the target's last batch.  Its
-    ``digests`` are that of the list's oldest element; 0.8.0 names none."""
+    """
+    The source's last batch, if it differs from the target's last batch.  Its
+    ``digests`` has only the hash of the list's oldest element; 0.8.0 leaves it empty.
+    """
 
 
 class Offer(RuleCall[Offered], frozen=True):
@@ -81,7 +92,7 @@ class LastReceived(RuleCall[list[Batch]], frozen=True):
     """Return the last batch of a queue's target."""
 
     needs_all: bool = False
-    """As in ``Accept``; 0.8.0 ignores it."""
+    """Whether to fail while a member of the target is away; 0.8.0 ignores it."""
     allowed = ("send",)
 
 
@@ -94,7 +105,10 @@ class Accept(RuleCall[list[Batch]], frozen=True):
     """Whether the target refuses while any of its members is away, since that member
     may have accepted the batch."""
     added_by: Text | None = None
-    """What has added the rule, as the shop knows; None if it cannot follow a setup."""
+    """
+    The id of the change or file that has added the rule; None while an end runs 0.8.0.
+    Head office refuses the batch if the rule was dropped and added again since.
+    """
     allowed = ("send",)
 
 

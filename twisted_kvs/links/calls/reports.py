@@ -93,7 +93,7 @@ class RuleStatus(_AboutRule, frozen=True):
 
 
 class Position(_AboutRule, frozen=True):
-    """How far a mirror's target has come, so that its source can count the rest."""
+    """The checkpoint that a mirror's target has reached; the source counts from it."""
 
     checkpoint: Annotated[str, Meta(max_length=CHECKPOINT_BYTES_MAX)]
     """Empty if the target has got nothing yet."""
@@ -109,7 +109,10 @@ class Backlog(_AboutRule, frozen=True):
 
 
 class RulePause(_AboutRule, frozen=True):
-    """A rule whose calls an end refuses; an idle rule makes none that would fail."""
+    """
+    A rule whose calls an end refuses.  An idle rule makes no call, so it learns of the
+    pause only from the answer to a report.
+    """
 
     reason: Text
 
@@ -211,7 +214,7 @@ class Report(Call[Reported], frozen=True):
     """The field ``allow`` of the shop's file."""
 
     def moved_to(self, now: float) -> Report:
-        """Return the report with its times by another clock, which shows ``now``."""
+        """Return the report with its times converted to a clock that shows ``now``."""
 
         def moved(time: float) -> float:
             return time and round(now - min(max(self.at - time, 0), 1e11), 3)

@@ -1,13 +1,33 @@
 """
-Decides when a shop stops waiting for head office, without I/O.
+Ends a shop's wait for head office on a dead line, but not on a slow one.
 
-A shop uploads sales at 16 kbit/s.  Its report queues behind them in the modem, and is
-not answered for 40 s.  With a fixed timeout, the shop would take the line for dead,
-close all connections, and upload the same sales again, for ever.  So a wait ends only
-after a silence of its connection, and that silence may be longer
+A shop downloads prices at 16 kbit/s, and sends a request on a second connection.  The
+answer queues behind the prices, and no byte of it arrives for 100 s.  With a fixed
+timeout of 20 s, the shop would take the line for dead, close all connections, and begin
+again, for ever.  With a timeout of minutes, it would notice each real cut that late.
 
-- while the line carries the bytes of other connections, and
-- after an upload, which a proxy or tunnel may have taken faster than it passes it on.
+So a request fails only after 20 s of silence on its connection.  Two things add time:
+
+- The bytes of other connections add the time that the slowest line needs for them, up
+  to ``QUEUED_S_MAX``.
+- An upload adds its own time on that line, because a proxy or tunnel may have taken it
+  faster than it passes it on.
+
+Here a request gets no answer, first on an idle line, then beside 2,000 bytes a second:
+
+>>> def fails_after(others):
+...     wait = Patience(began=0, silence_s=20)
+...     for now in range(1, 999):
+...         if wait.is_over(now, own=0, others=others, uploads=0):
+...             return now
+>>> fails_after(others=0), fails_after(others=2000)
+(20, 140)
+
+``OfficeConnection`` makes a ``Patience`` for each wait, and ``remote_office.py`` calls
+``is_over`` once a second.  This module does no I/O.
+
+The cases are ``test_a_request_behind_a_copy`` and ``test_an_upload_that_a_proxy_holds``
+in ``tests/links/test_dialling.py``.
 """
 
 from __future__ import annotations

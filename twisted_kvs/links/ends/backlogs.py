@@ -1,14 +1,23 @@
 """
-Counts the changed keys that the target of a mirror lacks, at the mirror's source.
+Counts the changed keys that wait for a mirror, also while its line is cut.
 
-A shop is cut off and stores 1,000 sales.  Its link reads no feed meanwhile, so it knows
-of none.  A scan reads the change feed from the target's checkpoint, without values.
-It remembers the names that it has seen, and later goes on from where it has stopped.
+A shop mirrors ``sale:`` to head office, and is cut off.  It writes ``sale:a`` and
+``sale:b`` twice each, and deletes ``sale:gone``.  Its link reads no change feed
+meanwhile, so the status would say that nothing waits.  A count of the writes would say
+five, although only three keys will travel.
 
-Head office may have 1,000 such shops, each with another checkpoint.  Two scans that
-have caught up with the same names will always agree, so they become one.  And all scans
-together get only a small share of the node's time.  A count that is not complete says
-so.
+So the source scans its change feed, without values, from the checkpoint that the target
+has reached.  The scan remembers the names that it has seen, here three, and later goes
+on from where it has stopped.
+
+Head office may have 1,000 shops that are cut off, each with another checkpoint.  Two
+scans that have caught up with the same names will always agree, so they become one.
+All scans together get only a small share of the node's time.  A count that is not
+complete has ``more_may_wait``.
+
+``LinkReports`` calls ``count`` for the status, and for the answer to a link's report.
+The cases are ``test_during_a_cut`` and ``test_many_shops_share_a_scan`` in
+``tests/links/test_status.py``.
 """
 
 from __future__ import annotations
@@ -92,7 +101,7 @@ class Backlogs:
     async def count(
         self, positions: Mapping[str, list[Position]]
     ) -> dict[str, list[Backlog]]:
-        """Return what waits behind each position, by shop."""
+        """Return, by shop, how many keys wait after the checkpoint of each mirror."""
         runtime = self._node.runtime
         mirrors = {
             (shop, one.rule): self._mirror(shop, one)

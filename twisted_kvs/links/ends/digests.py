@@ -1,4 +1,4 @@
-"""Answers the calls by which a mirror compares its two ends."""
+"""Answers the calls by which a mirror compares its two ends (``mirrors/checks.py``)."""
 
 from __future__ import annotations
 
@@ -29,7 +29,10 @@ WALK_COUNT, WALK_BYTES = 8192, 8 * 2**20
 LARGE_MAX = 100
 """One call names at most so many large values."""
 _TARGET_FACTOR = 4
-"""The target walks up to so many times as much.  The ranges beyond may differ."""
+"""
+The target walks up to this many times as far as the source.  It reports the ranges that
+it has not reached as differing.
+"""
 
 
 class _Budget:
@@ -57,7 +60,7 @@ def _joined(digests: list[bytes]) -> bytes:
 
 
 async def list_ranges(end: MirrorEnd, call: ListRanges) -> Ranges:
-    """Answer ``ListRanges``."""
+    """Divide the source's next keys or items into ranges, each with a digest."""
     past = await end.payload(call.since)
     walk, budget = _walk(end, call.value, past), _Budget(WALK_COUNT, WALK_BYTES)
     ranges, large, digests = list[Range](), list[str](), list[bytes]()
@@ -85,7 +88,7 @@ async def list_ranges(end: MirrorEnd, call: ListRanges) -> Ranges:
 
 
 async def compare_ranges(end: MirrorEnd, call: CompareRanges) -> list[int]:
-    """Answer ``CompareRanges``."""
+    """Return the indexes of the ranges whose digest may differ at the target."""
     walk = _walk(end, call.value)
     budget = _Budget(_TARGET_FACTOR * WALK_COUNT, _TARGET_FACTOR * WALK_BYTES)
     differing: list[int] = []
@@ -105,7 +108,7 @@ async def compare_ranges(end: MirrorEnd, call: CompareRanges) -> list[int]:
 
 
 async def list_digests(end: MirrorEnd, call: ListDigests) -> KeyDigests:
-    """Answer ``ListDigests``."""
+    """Return the keys of one range, each with its digest."""
     # Reading the record fetches what other members have, so no key seems to be missing.
     await end.load()
     walk, budget = KeyWalk(end), _Budget(NAMES_MAX, WALK_BYTES)

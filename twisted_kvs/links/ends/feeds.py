@@ -50,7 +50,7 @@ class Pages:
         return page
 
     async def _admit(self, page: Page) -> bool:
-        """Check a new page; return whether other readers get it without a check."""
+        """Check a new page; return whether it may be cached for other readers."""
         return True
 
 

@@ -39,7 +39,9 @@ class LocalEnd:
     """The name of the shop if this cluster is its head office; else empty."""
     page_cache: WeakKeyDictionary[Watched, Page]
     reports: LinkReports | None = None
-    """What the node remembers between reports, such as how far it has counted."""
+    """
+    Stores the reports.  It is shared, so that counts of waiting keys outlast a call.
+    """
     turn: TurnBudget | None = None
     """At head office: the time that the calls of shops get in one reactor turn."""
 

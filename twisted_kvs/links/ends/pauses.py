@@ -1,9 +1,16 @@
 """
-Refuses the calls of a rule that a restore has paused, also those that are under way.
+Keeps a link from writing keys while an import restores them.
 
-A call reads the pause, finds none, and waits for another member.  Meanwhile an import
-begins, and replaces the list.  The call would then add orders to it that the backup's
-record forgets.  So each write of a call has the condition that the pause is unchanged.
+An import pauses the rules whose keys it writes, by storing the key ``PAUSE``.  Reading
+that key at the start of a call is not enough.  A call with orders finds no pause, and
+waits for another member.  Meanwhile an import begins, and replaces the list ``orders``.
+The call would then add orders that the backup's record of the queue does not know.
+
+So each write of a call has the condition that ``PAUSE`` is unchanged.  The late call
+fails with ``ConditionFailed``, and its orders stay in the shop.
+
+``LocalEnd`` calls ``unpaused`` for each call of a rule.  The case is
+``test_call_in_flight`` in ``tests/links/test_imports.py``.
 """
 
 from __future__ import annotations
@@ -51,8 +58,8 @@ class FencedStore(LinkStore):
         return await self._store.room(for_mirror=for_mirror)
 
     async def write(self, *writes: Write, **options: Any) -> str:
-        # A mirror's fullest batch has no room for it.  The check after the import
-        # repairs what such a batch has written too late.
+        # A mirror's fullest batch has no room for the condition.  The check after the
+        # import repairs what such a batch has written too late.
         fence = [self._fence] * (len(writes) < WRITES_MAX)
         return await self._store.write(*writes, *fence, **options)
 

@@ -1,12 +1,14 @@
 """
-Keeps the uploads of shops in head office's cluster, so that any node takes the next
-piece.
+Keeps the uploads of shops in head office's cluster, so any node takes the next piece.
 
-Each shop has at most one upload for each rule: a record, and a key for each piece.
+A shop uploads a call that is too long for its line in pieces (``line/line.py``).  After
+a cut it dials another node, so pieces in one node's memory would be lost.  They are
+keys instead.  Each shop has at most one upload for each rule: a record, and a key for
+each piece.  ``Office`` calls ``begin``, ``put`` and ``take``.
 
 The pieces count towards the cap.  But a full head office must still get the calls that
-delete keys, or overwrite them without growing.  So if the pieces do not fit, and the
-call itself may, they are stored as records, which may exceed the cap.
+delete keys, or overwrite them without growing.  So if the pieces do not fit, but the
+call itself may fit, they are stored as records of the link, which may exceed the cap.
 
 The pieces do not count for the shop's quota, or a full shop could not overwrite a long
 value.  But an upload begins only if its call may fit the quota, too.
@@ -117,7 +119,9 @@ class UploadEnd:
         return 0
 
     async def _check_room(self, call: BeginUpload, room: Room) -> None:
-        """Raise ``CapReached`` if the call cannot fit; if in doubt, let it come."""
+        """
+        Raise ``CapReached`` if the call cannot fit; if in doubt, allow the upload.
+        """
         # Compression adds some percent to a value that it cannot shorten.
         needed = int(0.9 * max(call.adds, call.size - ABOVE_CAP_BYTES))
         lacking = needed - room.bytes - PIECE_BYTES_MIN

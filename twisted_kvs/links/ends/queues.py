@@ -1,10 +1,36 @@
 """
-Answers the calls of a queue at its source or its target.
+Adds a batch to a queue's target list, and then removes it from the source list.
 
-Elements enter a list on the left and leave it on the right, as with Celery.  The
-source's record has its last confirmed batch, and the unconfirmed batches after it: the
-source has offered these, and still has their elements.  The target's record has its
-last batch.
+Elements enter a list on the left and leave it on the right, as with Celery.  They stay
+at the source until the target has them.  Each end has a record of its last batch, in
+the hash ``~link:queue:SHOP:RULE``, which changes atomically with the list.  Here ``a``
+has arrived as batch 1, and the shop runs ``LPUSH orders b c``::
+
+                      shop (source)                head office (target)
+                      list   record                list    record
+    before            c b    batch 1               a       batch 1
+    offer             c b    batch 1, batch 2      a       batch 1
+    accept            c b    batch 1, batch 2      c b a   batch 2
+    the next offer           batch 2               c b a   batch 2
+
+After ``offer``, the shop's record has these two values (with shortened ids)::
+
+    {"id": "26a9", "number": 1, "total": 1}
+    {"id": "809b", "number": 2, "total": 3, "parent": "26a9",
+     "digests": ["eMda7hLqz1WrSwEg", "2t4YA2uLMMmviZTl"]}
+
+``total`` counts the elements of all batches so far.  ``accept`` adds a batch only if
+its ``parent`` is the target's last batch, so a repeated request adds nothing.
+``digests`` has the hashes of ``b`` and ``c``, and marks the batch as unconfirmed: the
+source has offered it, and still has its elements.
+
+The source cannot simply pop two elements when the batch has arrived.  Celery puts tasks
+back with ``RPUSH``, so two pops could lose such tasks, and ``b`` and ``c`` would travel
+again.  So the source searches its list for the digests, and uses ``LREM``.
+
+``dispatch.answer`` calls ``QueueEnd`` for the calls of ``links/queues.py``.
+``test_an_element_pushed_past_a_batch`` in ``tests/links/test_queues.py`` plays such an
+``RPUSH``.  See ``docs/reference/links.md#queues``.
 """
 
 from __future__ import annotations
@@ -127,7 +153,8 @@ class QueueEnd:
             await self._save(record, [last, *unconfirmed[1 - UNCONFIRMED_MAX :], batch])
         batch = replace(batch, digests=[])
         elements = [] if batch.id == call.refused else elements[:count]
-        # An earlier run of this very call has given its batch to no target.
+        # A batch from an earlier run of this same call is no repeat: the link has not
+        # got that answer whole, so it has sent the batch to no target.
         is_repeat = any(not one.id.startswith(_stem(call)) for one in unconfirmed)
         return Offered(waiting, batch, elements, is_repeat=is_repeat)
 

@@ -1,4 +1,6 @@
-"""Reads keys, or spans of a collection, at a mirror's source, to copy them again."""
+"""
+Reads keys, or parts of a large collection, at a mirror's source, to copy them again.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +26,7 @@ FEED_PAGES_MAX, CHUNKS_MAX = 8, 16
 
 
 async def read_keys(end: MirrorEnd, call: ReadKeys) -> States:
-    """Answer ``ReadKeys``."""
+    """Return the state of the first of some keys, as many as fit into one answer."""
     past, changes = await end.payload(call.since), list[Change]()
     keys = {name: end.key(name) for name in call.names if end.name_fits(name)}
     entries = await end.store.first_entries([*keys.values()], past)
@@ -50,7 +52,7 @@ async def _changing(end: MirrorEnd, call: ReadKeys) -> list[str]:
 
 
 async def read_items(end: MirrorEnd, call: ReadItems) -> Change | None:
-    """Answer ``ReadItems``."""
+    """Return a patch for the first spans; None if the collection has been replaced."""
     change, past = call.change, await end.payload(call.since)
     if not (kind := kind_of_large(change)).is_collection:
         raise BadRequest("only a hash, set or zset has spans")

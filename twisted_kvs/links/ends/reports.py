@@ -1,8 +1,9 @@
 """
-What each end of a link keeps for operators: the last ``Report``, their choices, and
-their requests for a check.
+Stores what each end of a link keeps for operators.
 
-All are stored as keys, so every node of the cluster can show them.
+That is the link's last status ``Report``, the operators' choices for held rules, and
+their requests for a check of the mirrors.  All are stored as keys, so every node of the
+cluster can show them.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ from .pauses import with_pause
 from .store import Command, LinkStore, decoded, record_key, value_of
 
 LENGTHS_MAX = 100
-"""How many lists have their length read in one turn."""
+"""How many lists have their length read in one reactor turn."""
 _IDENTITY = record_key("cluster", "")
 _T = TypeVar("_T")
 
@@ -88,7 +89,7 @@ class LinkReports:
         old = await self.value(key, StoredReport)
         requests = {one: await self._bytes(one) for one in _check_keys(shop)}
         check, now = _check_id(shop, requests, report), self._wall_s()
-        # Each survey reads the reports of all shops.
+        # Store a short report, because each survey reads the reports of all shops.
         short = report.shortened(REPORT_BYTES_MAX) if shop else report
         stored = joined(old, short, check=check, now=now)
         self._log_news(shop, old, stored)
@@ -132,7 +133,8 @@ class LinkReports:
         """
         Return the identity of this cluster; empty while it cannot store one.
 
-        It names the write of a key, not its value, so a copy of the key lacks it.
+        The identity names the write of a key, not its value.  So another cluster that
+        imports the key has another identity.
         """
         read = await self.store.read(_IDENTITY)
         if read.version and read.version.value:

@@ -1,10 +1,10 @@
 """
 Stores the renewed access token and the addresses of head office in a shop, encrypted.
 
-A shop's clients and backups can read its keys, and an import can write them.  With
-plain records, these could take the token, or have it sent to an address of their own.
-They lack the link's file, so the key is derived from that.  A newer file thus ignores
-the records of an older one.
+A shop's clients and backups can read its keys, and an import can write them.  If these
+records were plain, a client could take the token, and an import could have it sent to
+another address.  Neither has the link's file, so the encryption key is derived from the
+token in that file.  A shop with a newer file thus ignores the records of an older one.
 """
 
 from __future__ import annotations

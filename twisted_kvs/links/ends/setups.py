@@ -1,10 +1,14 @@
 """
-Stores the setup of a shop in the shop, and stops the late calls of a dropped queue.
+Stores a shop's setup (its rules) in the shop, and stops late calls of a dropped queue.
 
-A batch of orders is on its way when ``send orders`` is dropped.  The shop asks what
-head office has, finds the batch missing, and keeps the orders.  If the batch arrived
-after that, they would be at both ends.  So a batch is added only on the condition that
-the stored rules are unchanged.
+A batch of orders is on its way when an operator drops the rule ``send orders``.  The
+shop asks what head office has, finds the batch missing, and keeps the orders.  If the
+batch arrived after that, they would be at both ends.  Checking the rule when the call
+arrives is not enough, since the drop may come between the check and the write.  So a
+batch is added only on the condition that the stored rules are unchanged.
+
+``LocalEnd`` calls ``unless_dropped`` for each ``Accept``.  The case is
+``test_call_in_flight`` in ``tests/links/test_dropped_rules.py``.
 """
 
 from __future__ import annotations
@@ -52,7 +56,7 @@ class ShopMemory:
 
     async def recorded_rules(self) -> list[Rule]:
         if self.store.node.protocol.version < LINK_PROTOCOL:
-            return []  # Then nothing is saved, which 0.8.0 would take for a shop.
+            return []  # Then nothing is saved: 0.8.0 would take a setup for a shop.
         rules = []
         for prefix in MIRRORS, QUEUES:
             listing = self.store.entries(encoded_key(0, f"{prefix}:".encode()))
@@ -66,7 +70,9 @@ class ShopMemory:
 
 
 def forgetting(store: LinkStore, shop: str, mirror: Rule) -> list[Write]:
-    """Return the writes after which the target of a mirror takes it for a new one."""
+    """
+    Return the deletes of a mirror's record and hidden parts; the mirror is then new.
+    """
     end = MirrorEnd(store, shop, mirror)
     return [Write(end.record_key), Write(stored_key(mirror.db, end.temporary_name))]
 

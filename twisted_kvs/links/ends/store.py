@@ -1,8 +1,10 @@
 """
 The reads and writes of one end of a link, as ordinary requests to a node.
 
-A link stores each ``Record`` as a hash with one JSON value in each field.  If both
-sides of a partition replace a record, the merged hash keeps the fields of both sides.
+A link stores the progress of each rule, its ``Record``, as a hash with one JSON value
+in each field.  If both sides of a partition replace a record, the merged hash keeps the
+fields of both sides.  So the rule sees that both have written, which a plain value
+would hide.
 """
 
 from __future__ import annotations
@@ -268,7 +270,7 @@ class LinkStore:
         return entries
 
     async def first_entries(self, keys: list[str], past: Payload) -> dict[str, Entry]:
-        """Return the first of up to ``KEYS_MAX`` keys, as many as one read takes."""
+        """Read as many of these keys, at most ``KEYS_MAX``, as fit into one answer."""
         if not keys:
             return {}
         options = RequestOptions(

@@ -1,10 +1,25 @@
 """
-Writes the changes of a mirror at its target, as far as the target takes them.
+Writes the changes of a mirror at its target, so that a refused key stops no other.
 
-A shop is full, because head office has written junk under ``price:``.  Head office then
-changes some prices, and deletes the junk.  If one refused price failed its whole batch,
-the deletes would wait behind it for ever.  So the target writes what fits, and names
-the rest.  Its record says that keys are missing, in case that answer is lost.
+A shop mirrors ``price:``, and is full, because head office has written 30 keys
+``price:junk:N`` of 10 kB.  Head office then writes 300 prices, and deletes the junk.  A
+batch of writes is atomic.  If one refused price failed its whole call, the mirror would
+repeat that call for ever, and never reach the deletes that make room.
+
+So the target writes what fits, deletes first.  It splits a refused batch into halves,
+down to single keys.  Its answer names each refused key with the room that it needs.
+The mirror goes on, the junk is deleted, and the prices follow
+(``mirrors/wanted_keys.py``).
+
+The answer alone is not enough, because it may get lost while the mirror's record, which
+stores its progress, has already moved past the keys.  So the target also sets
+``has_skipped`` in that record.  A mirror that finds the flag compares the two ends.
+
+``dispatch.answer`` calls ``update`` for each ``Update`` call.
+
+The cases are ``test_deletes_pass_refused_keys`` and
+``test_a_lost_answer_names_the_refused_keys`` in ``tests/links/test_checks.py``.  See
+``docs/reference/links.md#refused-keys``.
 """
 
 from __future__ import annotations
@@ -48,7 +63,7 @@ _NO_ROOM, _INVALID = (CapReached, StorageFull), (BadRequest, TooLarge)
 
 
 async def update(end: MirrorEnd, call: Update) -> Updated:
-    """Answer ``Update``."""
+    """Write the changes that fit and the new record; return what was refused."""
     return await _Updating(end, call).run()
 
 
@@ -61,7 +76,7 @@ class _Updating:
         self._names: dict[str, str] = {}
         """The name of each written key."""
         self._new_keys: set[str] | None = None
-        """Those that had no value; looked up only if room is lacking."""
+        """The written keys that had no value; looked up only if room is lacking."""
         self._refused: dict[str, int] = {}
         self._unpatched: list[str] = []
         self._reason = ""

@@ -1,8 +1,12 @@
 """
 Walks the keys of a mirror, or the items of a large value, with a digest of each.
 
-The digests depend only on what clients can read, since two clusters store the same
-value in different ways, and with different ETags.
+``digests.py`` uses a walk to compare the two ends of a mirror.  The digests depend only
+on what clients can read, since two clusters store the same value in different ways, and
+with different ETags.
+
+A place is a cursor that means the same at both ends, such as a key's name without its
+prefix.  An order is the text by which one end sorts that place.
 """
 
 from __future__ import annotations
@@ -41,7 +45,10 @@ _ALIGNMENT = 4**8
 """A read begins at a multiple of this position.  Any other would split its first page
 many times."""
 _NAME = ":"
-"""Begins the place of a key, since its name may be empty."""
+"""
+The place of a key begins with this: a name may be empty, but the empty place means the
+start or the end of a walk.
+"""
 _LAST_CHARACTER = chr(sys.maxunicode)
 
 
@@ -49,7 +56,7 @@ class Visit(NamedTuple):
     """One key or item of a walk."""
 
     order: str
-    """Sorts as the walk goes."""
+    """A text that ascends in the order of the walk."""
     digest: bytes
     size: int
     expires: int = 0

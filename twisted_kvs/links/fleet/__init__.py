@@ -1,11 +1,11 @@
 """
 Lets head office change its shops without a visit.
 
-A link's file only introduces a shop.  From the first contact on, the shop's setup is
-what head office has stored for it (``shops.py``).  An operator changes it there
-(``changes.py``), and the answer to the shop's next report carries it.  The shop stores
-it, and follows it as far as its file allows (``follower.py``).  It takes new addresses
-only after a proof (``router.py``).
+A link's file only introduces a shop.  From the first contact on, head office stores the
+shop's setup: its rules, addresses and CA (``fleet/shops.py``).  An operator changes it
+there (``fleet/changes.py``), and the answer to the shop's next status report carries
+it.  The shop stores it, and follows it as far as its file allows (``follower.py``).  It
+takes a new address only after that has proved to be head office (``router.py``).
 
 This package does no I/O.  ``links/registry.py`` stores the setups at head office, and
 ``links/ends/setups.py`` in the shop.

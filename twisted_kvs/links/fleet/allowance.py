@@ -1,8 +1,13 @@
 """
-Decides which rules of head office a shop runs, without I/O.
+Limits what head office can take out of a shop to what the shop's file allows.
 
-Whoever can run ``kvs link set --all --push session:`` at head office would get the
-sessions of all shops.  So the shop's own file says what head office may take.
+An operator at head office who runs ``kvs link set --all --push session:`` would get the
+sessions of all shops.  A limit at head office would not help against that operator.  So
+the shop's own link file lists the allowed prefixes.  With ``--allow stock:``, the shop
+runs a new ``push stock:a:``, and refuses ``push session:``.
+
+``Follower`` calls ``refusal`` for each rule that head office sends.  The case is
+``test_push_needs_its_prefix`` in ``tests/links/test_fleet.py``.
 """
 
 from __future__ import annotations
@@ -16,7 +21,7 @@ _REPLACES = ", which replaces the rules and addresses from kvs link set"
 
 
 class Allowance(NamedTuple):
-    """What a shop's file allows."""
+    """The rules and the allowed prefixes of a shop's file."""
 
     in_file: LinkRules
     prefixes: tuple[str, ...] | None

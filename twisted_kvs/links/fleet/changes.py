@@ -1,12 +1,15 @@
 """
-Works out what a first contact or an operator's request makes of the shops' records,
-without I/O.
+Computes head office's new record of a shop after a first contact or ``kvs link set``.
 
-An operator's request fails as a whole if a new rule of any shop is invalid, or reaches
-the keys of another shop.  If head office refused a shop's file as a whole, the repair
-would need a visit.  So it refuses only that rule, and the shop's orders still arrive.
+An operator's request fails as a whole if a new rule of any shop is invalid, or
+overlaps: reaches the keys of another shop.  If head office refused a shop's file as a
+whole, the repair would need a visit.  So it refuses only the overlapping rule of a
+file, and the shop's orders still arrive.
 
-Overlaps that are in force already stay so: 0.8.0 did not compare the shops.
+An overlap between rules that are already in force remains.  Such rules come from 0.8.0,
+which did not compare the shops.
+
+``Registry`` and ``FleetCommands`` call these functions, and store the results.
 """
 
 from __future__ import annotations

@@ -1,18 +1,33 @@
 """
-What a shop has learned of its setup, and which rules it therefore runs, without I/O.
+Lets a shop follow the rules that head office sets, without losing keys of its own.
 
-Head office drops ``pull offer:``.  The offers stay in the shop, whose clients now
-change them.  A month later the rule is added again.  With its old record the mirror
-would go on, and its check would delete what the clients have written.  So the shop
-deletes the record in the write that drops the rule.  The mirror is new then, and
-holds.
+A shop's setup is the rules that head office has stored for it.  Each mirror has a
+record of its progress at its target, which for a ``--pull`` is the shop::
 
-A new ``pull session:`` holds in the same way.  But its keys are none of head office's
-business, so only an operator in the shop can let it go on.  Meanwhile the shop must
-still write its sessions, so such a pull claims its prefix only when it may go on.
+    head office   drops the rule "pull price:"; the prices stay, as ordinary keys
+    shop          SET price:own b
+    head office   adds "pull price:" again
+
+If the shop only stopped and started the rule, the mirror would go on from its old
+record.  It would compare the two ends, and delete ``price:own``.  So the shop deletes
+the record in the write that drops the rule.  The mirror is then new, finds keys under
+its prefix, and holds: it waits until an operator chooses to replace them.
+
+A mistaken ``pull session:`` holds in the same way.  But these keys never came from head
+office, and the shop's file does not allow the prefix.  So only an operator in the shop
+can let the rule go on.  Meanwhile the shop must still write its sessions, so the pull
+is unclaimed: its keys become read-only only when it goes on (``claim``).
 
 Two nodes may run the link for a while.  The slower one would take the other's new
-mirror for an old one, and delete its record.  So each goes on from what is stored.
+mirror for an old one, and delete its record.  So each node loads the stored setup
+before a change, and saves only if that is unchanged.
+
+``Link`` calls ``load`` at its start, and ``follow`` when the answer to a report has a
+new setup.  It then runs ``Follower.rules``.  This module does no I/O.
+
+The cases are ``test_dropped_mirror_is_new_when_it_returns`` and
+``test_held_pull_leaves_the_keys_writable`` in ``tests/links/test_fleet.py``.  See
+``docs/reference/links.md#changes``.
 """
 
 from __future__ import annotations
@@ -40,7 +55,7 @@ class Learned(StoredRules, frozen=True):
     wanted: tuple[Rule, ...] = ()
     """All rules of the setup, also those that the shop's file does not allow."""
     added_by: dict[str, str] = {}
-    """As in ``Setup``."""
+    """By ``Rule.id``: the change that has last added a rule, unless the file has."""
     dropped: tuple[Rule, ...] = ()
     """The pulls that have left keys of head office in the shop, and the queues that may
     have left a batch at both ends."""
@@ -58,8 +73,8 @@ class Memory(Protocol):
 
     async def save(self, learned: Learned, etag: str, mirrors: list[Rule]) -> None:
         """
-        Store what it has learned, and delete the records of these mirrors, unless the
-        ETag has changed.
+        Store the setup, and delete the records of these mirrors, unless the ETag has
+        changed.
         """
 
     async def recorded_rules(self) -> list[Rule]:
@@ -74,7 +89,7 @@ class Router(Protocol):
         """Why the shop does not use all the addresses that head office has named."""
 
     async def load(self) -> None:
-        """Go on with the stored addresses, which needs no line."""
+        """Use the stored addresses; this works while head office is unreachable."""
 
     async def hear(self, cluster: str, route: Route | None) -> None:
         """Store the identity that head office has answered with, and its new route."""
@@ -121,7 +136,9 @@ class Follower:
         return self.allowance.may_replace(rule) or is_under(rule, pulled)
 
     async def load(self) -> None:
-        """Go on from the stored setup, which needs no line."""
+        """
+        Take the rules of the stored setup, or else of the file; this needs no line.
+        """
         learned, self._etag = await self.memory.load()
         if learned:
             self._use(learned)
@@ -146,7 +163,7 @@ class Follower:
         )
 
     async def forget(self, queue: Rule) -> None:
-        """Compare the ends of a dropped queue no more, after an operator's choice."""
+        """Stop comparing the ends of a dropped queue, after an operator's choice."""
         learned, etag = await self.memory.load()
         if learned:
             others = tuple(one for one in learned.dropped if one != queue)

@@ -1,12 +1,17 @@
 """
-Finds the rules that reach the keys of another shop, without I/O.
+Keeps one shop's rule from reaching the keys of another shop at head office.
 
-All shops pull ``outlet:``.  Then a shop gets the name ``outlet``, and pushes ``sale:``.
-At head office its sales are ``outlet:sale:*``, so every other shop would get them.
-Each link is valid by itself; only head office has all the rules to compare.
+``shop7`` pulls ``outlet:``, for the opening hours in ``outlet:hours``.  Another shop
+has the name ``outlet``, and pushes ``sale:``.  At head office its sales are
+``outlet:sale:*``, so ``shop7`` would get them.  Each link is valid by itself; only head
+office has all the rules to compare.
 
 Two shops may only pull the same keys, or send to the same list.  They may not do even
 that if a rule has the name of its shop in it, as ``{shop}:price:`` has.
+
+``fleet/changes.py`` calls ``overlaps`` at a shop's first contact and for ``kvs link
+set``, and refuses the newer rule.  The case is ``test_first_contact`` in
+``tests/links/test_registry.py``.
 """
 
 from __future__ import annotations
@@ -32,8 +37,9 @@ def claims_of(shops: Iterable[LinkRules]) -> list[Claim]:
 def overlaps(claims: Iterable[Claim]) -> dict[Claim, str]:
     """Return the rules that overlap with one of another shop, each with the reason."""
     found: dict[Claim, str] = {}
-    # By the first claim of a group, those that have no reason yet.  If all shops pull a
-    # prefix above the keys of all shops, their group is in thousands of pairs.
+    # For each group, named by its first claim: the claims without a reason so far.  If
+    # all shops pull a prefix above the keys of all shops, their group is in thousands
+    # of pairs, and must not be searched whole for each.
     left: dict[Claim, list[Claim]] = {}
     for some, others in _nested(claims):
         if some[0].rule.is_shared and _role(some[0]) == _role(others[0]):

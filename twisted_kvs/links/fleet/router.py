@@ -1,17 +1,34 @@
 """
-Moves a shop to the addresses and the CA that head office names, without I/O.
+Keeps a wrong address of head office from losing a shop, or its orders.
 
-The operator means the new node, but types the address of a test node.  That node has
-head office's backup, auth file and certificates.  It would accept the shop's access
-token and its orders, and the shop would never hear the correction.
+An operator runs ``kvs link set --all --office other.test:8080``, but that is a test
+node with a copy of head office's keys.  A shop that simply moved would send it the
+access token and its orders, and would never hear the correction.  Trying the address is
+not enough: with head office's auth file and certificates, the test node would accept
+the shop.
 
-So a new way (``ways.py``) must first prove that it leads to the same cluster.  Asked
-without a token, it must answer with the identity that the shop has last heard over a
-trusted way; no import brings that back.  Then it must accept the token.  The shop keeps
-its old ways until then.
+So a new way, which is a URL with the CA to trust there, must first prove that it leads
+to the same cluster:
 
-The identity is stored, so a proof needs no old way.  It is no secret, and protects from
-mistakes.  Only the certificate protects from an attacker.
+1. Asked without a token, it must answer with the identity that the shop has last heard
+   over a trusted way.  The identity names one write of a key, not its value, so no
+   copy or import of the key has it.
+2. Then it must accept the token.
+
+The shop keeps its old ways until then.  Here the first step fails.  ``other.test`` gets
+no token and no order, and ``kvs link ls`` shows the shop's setup as "refused", with the
+reason.
+
+The shop stores the identity, so a proof works even when all old ways are dead.  The
+identity is no secret, and protects from mistakes.  Only the certificate protects from
+an attacker.
+
+``Link`` calls ``hear`` with each answer of head office to a report.  ``LinkService``
+starts ``run``, which probes the ways that ``ways.py`` selects.  This module does no
+I/O.
+
+The case is ``test_copied_keys`` in ``tests/links/test_routes.py``.  See
+``docs/reference/links.md#addresses-and-ca``.
 """
 
 from __future__ import annotations
@@ -37,7 +54,7 @@ PROBE_REPORTS = 20
 """The wait between two probes of a way doubles up to so many intervals between reports,
 because a line may be metered.  While the shop is cut off, the limit is one interval."""
 REASONS_MAX = 3
-"""For how many ways a report has the reason."""
+"""A report gives the reasons for at most this many unproven ways."""
 OTHER_CLUSTER = (
     "it does not have head office's identity; if head office was restored there, the "
     "shop needs a new file"
@@ -78,7 +95,10 @@ class SealedRecords(Protocol):
 
 class _Trust(Struct, frozen=True):
     in_file: Route
-    """If an operator edits this part of the file, its ways are trusted again."""
+    """
+    The addresses and CA of the link's file when this was stored.  If an operator edits
+    them, the shop goes back to the ways of the file.
+    """
     routes: tuple[Route, ...]
     """The trusted ways."""
     cluster: str = ""
@@ -109,7 +129,8 @@ class ProvingRouter:
 
     def __post_init__(self) -> None:
         self._heard = Route()
-        """All that head office has named; the file has the other parts."""
+        """The addresses and the CA that head office has named.  For an empty part, the
+        shop uses that of its file."""
         self._trust = self._stored = _Trust(self.in_file, (self.in_file,))
         self._probes: dict[Way, _Probes] = {}
 

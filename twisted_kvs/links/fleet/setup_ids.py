@@ -1,12 +1,18 @@
 """
-Makes the ids of setups, and checks those that shops report, without I/O.
+Keeps a stolen shop from giving itself rules after a restore of head office.
 
-Head office is restored, and the operator runs ``kvs link set --all --keep shop``.  A
-stolen shop has reported an unknown setup with the rule ``pull session:``.  If head
-office took its word, the thief would get those keys.
+A shop's setup is the rules that head office has stored for it, and each change of it
+gets an id.  A restore loses the latest changes.  The operator then runs ``kvs link set
+--all --keep shop``, which takes the rules from the shops' reports.  A stolen shop has
+reported the rule ``pull session:``.  If head office took its word, the thief would get
+those keys.  Head office cannot look the id up, since the restore has lost it.
 
-So the id of a setup ends with a signature of its rules.  The auth file signs it: shops
-reach a restored head office only if that still has the file's secrets.
+So the id of a setup ends with a signature of its rules.  The secrets of the auth file
+sign it, and they outlast a restore: without them no shop could reach head office.  The
+thief's rules do not match the signature, so head office takes none of them.
+
+``fleet/changes.py`` calls ``new`` for each change, and ``proves`` for ``--keep shop``.
+The case is ``test_keeping_the_setup_of_a_shop`` in ``tests/links/test_registry.py``.
 """
 
 from __future__ import annotations

@@ -1,14 +1,35 @@
 """
-What head office stores about a shop, and whether the shop has that setup, without I/O.
+Head office's record of a shop, which keeps a restore from undoing changes in the shop.
 
-On Monday the operator drops the rule ``push card:``.  On Tuesday head office is
-restored from Sunday's backup.  A shop that took whatever head office has would push its
-cards again.  A version number does not prevent that: two changes later, the restored
-setup has the higher number.
+A shop's setup is its rules, addresses and CA.  Head office stores it, and the shop
+follows it::
 
-So each change gets a random id (``setup_ids.py``), and the record keeps these ids.  A
-shop gets a setup only if the one that it reports is among them.  Otherwise the two
-differ, and each end keeps its own until an operator chooses one.
+    head office   makes a backup
+    head office   drops the rule "push sale:"; the shop follows
+    shop          SET sale:1 private
+    head office   is restored from the backup, which has "push sale:"
+
+A shop that took whatever head office has would send ``sale:1``.  A version number does
+not prevent that: after two more changes, the restored setup has the higher number.
+
+So each change gets a random id (``setup_ids.py``), and ``Shop.changes`` keeps these
+ids.  A shop reports the id of its setup, and gets a new setup only if that id is among
+them.  Otherwise the two differ, and each end keeps its own until an operator chooses
+one.  Here the drop had the id ``a1``, and three changes have followed the restore:
+
+>>> shop = Shop("shop7", changes=("b1", "b2", "b3"))
+>>> for known in "a1", "b2", "b3":
+...     report = Report("0.9.0", 30, 0, [], can_check=True, setup_id=known)
+...     print(known, shop.standing(report)[0])
+a1 differs
+b2 pending
+b3 latest
+
+``Registry.setup_for`` calls ``standing`` for each report, and sends the setup only to a
+pending shop.  ``Office`` calls ``refusal`` for each call of a rule.
+
+The case is ``test_shop_does_not_follow`` in ``tests/links/test_fleet.py``.  See
+``docs/reference/links.md#changes``.
 """
 
 from __future__ import annotations
@@ -48,10 +69,15 @@ class Shop(LinkRules, frozen=True):
     added_by: dict[str, str] = {}
     """By ``Rule.id``: the id of the change that has last added a rule."""
     changed_at: int = 0
-    """The time of the last write, in microseconds; it only grows, and is 0 after the
-    first contact.  An import compares it."""
+    """
+    The time of the last write, in microseconds; it only grows, and is 0 after the first
+    contact.  An import uses it to find the newer of two records.
+    """
     file: LinkRules | None = None
-    """After a change: the rules of the file, which the shop allows in any case."""
+    """
+    The rules of the link's file, which the shop always allows; None until the first
+    change.
+    """
     refused: tuple[tuple[Rule, str], ...] = ()
     """The rules of the file that reach the keys of another shop, with the reasons."""
     office: tuple[str, ...] = ()

@@ -1,13 +1,23 @@
 """
-Decides which ways a shop probes, and which it trusts after a proof, without I/O.
+Keeps a shop in reach if only one of a new address and a new CA is right.
 
-A *way* is a URL of head office with the CA for its certificate.  The ways of the link's
-file are trusted.  A ``Route`` names the wanted ones.
+A way is a URL of head office with the CA for its certificate.  At first a shop trusts
+the ways of its link's file.  Head office names the wanted ones in a ``Route``, and each
+must prove that it leads to the same cluster (``router.py``).
 
-The operator announces a new CA, and mistypes the addresses in the same command.  Weeks
-later the certificates change.  Now no trusted way works, and no wanted one.  So a shop
-that is cut off also probes the mixed ways: old addresses with the new CA, and new
-addresses with the old CA.
+An operator announces a new CA, and mistypes the address in the same command.  Weeks
+later the certificates change::
+
+    trusted   office.test, old CA    the certificate is refused
+    wanted    other.test,  new CA    no node is there
+    mixed     office.test, new CA    works
+
+With only the first two ways, the shop could never hear a correction.  So a shop that is
+cut off also probes the mixed ways: old addresses with the new CA, and new addresses
+with the old CA.
+
+``ProvingRouter`` calls ``to_probe`` and ``after_proof``.  The case is
+``test_new_ca_and_a_wrong_address`` in ``tests/links/test_routes.py``.
 """
 
 from __future__ import annotations
@@ -59,7 +69,8 @@ def unproven(wanted: Route, trusted: Sequence[Way]) -> list[Way]:
     """
     Return the wanted ways that need a proof.
 
-    While the shop has ways to forget, the trusted ones need it, too: one may be dead.
+    While the shop trusts ways that are not wanted, even a trusted way needs a proof.
+    It may be dead, and the shop must not give up the others for it.
     """
     ways = ways_of(wanted)
     has_moved = {*trusted} <= {*ways}

@@ -1,10 +1,27 @@
 """
-Cuts a long answer into pieces at head office, and joins them in the shop, without I/O.
+Lets a shop go on with a long answer after a cut, even at another node of head office.
 
-A shop has half of a page of 16 MiB when its line is cut.  It dials another node of head
-office, which reads the page again, with a newer checkpoint.  If pieces were slices of
-the whole answer, the two halves would not fit, and the shop would start again after
-each cut.  So only the bulk of the answer, here the changes, travels in pieces.
+Head office runs ``SET price:1`` with 10,000 bytes, and the shop's line carries 2,000 at
+a time.  So the shop fetches that page of the change feed in pieces.  After a cut it
+dials another node, which must compute the page again.  Meanwhile ``INCR other`` has
+moved the feed's checkpoint, which is part of the page::
+
+    first node    {"changes": [price:1 ...], "checkpoint": "A", ...}
+    next node     {"changes": [price:1 ...], "checkpoint": "B", ...}
+
+If pieces were slices of the whole answer, those of two nodes would belong to different
+texts, and the shop would start again after each cut.  So only the longest field travels
+in pieces, here ``changes``.  We call it the bulk, and name it by its digest.  The other
+fields come whole with the last piece.  Both nodes have the same bulk, so the page takes
+six pieces, and none is sent twice.
+
+The bulks differ if the price itself changes.  So the shop keeps the beginnings of
+several versions, and each node continues the one that it has.
+
+At head office, ``Office`` answers ``FetchPiece`` from ``LongAnswers``.  In the shop,
+``Line.fetch_piece`` adds each piece to a ``Download``.  This module does no I/O.
+
+The case is ``test_each_node_has_another_checkpoint`` in ``tests/links/test_pieces.py``.
 """
 
 from __future__ import annotations
@@ -53,7 +70,7 @@ class LongAnswers:
         self._bulks: LruCache[str, bytes] = LruCache(
             BULKS_BYTES_MAX, size=lambda _, bulk: 200 + len(bulk)
         )
-        """By their digest, since many shops download the same changes."""
+        """The bulks by digest, not by shop: many shops download the same changes."""
 
     def cached_piece(self, shop: str, call: FetchPiece) -> Piece | None:
         """Return the next piece; None if the answer must be computed."""

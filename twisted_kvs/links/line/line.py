@@ -1,19 +1,32 @@
 """
-The line to head office, as the rules of a link use it, without I/O.
+Gets a value of any size across a slow network line that is often cut.
 
-A shop with 16 kbit/s stores a photo of 1 MB, and its line is cut every half minute.  As
-one request the photo needs eight minutes, so it would never arrive, and orders would
-wait behind each try.  So the line measures what it carries in a few seconds, its window
-(``throughput.py``), and nothing longer travels at once:
+A shop has 16 kbit/s, and its line is cut every half minute.  It runs ``SET sale:1``
+with a photo of 150 kB, which its link must bring to head office.  As one request the
+photo needs 75 s, so it would never arrive, and orders would wait behind each try.  A
+small fixed size for all requests would cost a fast line a round trip for every few kB.
 
-- A long call is uploaded in pieces (``ends/pieces.py``), and a last call runs it.
+So the line measures its window: the bytes that it carries in about 2.5 s
+(``throughput.py``).  Nothing longer travels at once:
+
+- A long call is uploaded in pieces, and a last call runs it.  Head office stores the
+  pieces as keys, so any of its nodes takes the next one (``ends/pieces.py``).
 - A long answer is downloaded in pieces (``downloads.py``).
-- A stream ends before it runs ahead of the shop (``paced_feeds.py``).
+- A stream of changes ends before it runs ahead of the shop (``paced_feeds.py``).
 
-Pieces survive an outage.  So a call may run hours after its rule has made it; the
-record at the target fences it, as any late call.  A call never runs twice.
+A cut then costs only the piece that is under way.  The photo arrives after a few cuts,
+and an order can pass between two pieces.
 
-A head office of 0.8.0 takes no pieces.  Then the line only sizes the rules' batches.
+Because pieces survive an outage, a call may run hours after it was made.  That is safe:
+each write names the progress record that it expects at its target, and fails if the
+record has changed.  The line never runs a call twice.
+
+``Link`` (``link.py``) gives its mirrors and queues one ``Line`` in place of head
+office, and they call ``ask`` and ``follow``.  A head office of 0.8.0 takes no pieces;
+then the line only sets the size of their batches.  This module does no I/O.
+
+The case is ``test_a_pushed_value`` in ``tests/links/test_slow_lines.py``.  See
+``docs/reference/links.md#the-line``.
 """
 
 from __future__ import annotations
@@ -109,7 +122,7 @@ class Line:
         return now - min(self._busy_since.get(rule, now), behind_since)
 
     def forget(self, rule: Rule) -> None:
-        """Free what a dropped rule has left."""
+        """Drop the feed and the incomplete downloads of a rule that was dropped."""
         self._feeds.pop(rule, None)
         for key in [key for key in self.downloads if key[0] == rule]:
             del self.downloads[key]
@@ -199,7 +212,11 @@ class Line:
         return cast(Answer, gzip_messages.decode(bytes(answer), ANSWERS[type(call)]))
 
     async def _exchange(self, call: RuleCall[Answer], size: int = 0) -> Answer:
-        """Make one request, and learn from it; ``size`` is 0 for a short one."""
+        """
+        Make one request, and adjust the windows by its duration or failure.
+
+        :param size: the bytes of the request; 0 for a short one.
+        """
         # The same call has another id at its next try, so gzip may make it shorter.
         if size > WINDOW_BYTES_MIN and size + _ID_BYTES >= self._refused:
             raise self._proxy_refusal(size)

@@ -1,19 +1,28 @@
 """
-Follows a change feed of head office no faster than the line carries it, without I/O.
+Keeps a shop's mirror seconds behind, not minutes, when changes outrun a slow line.
 
-Head office changes 4,000 prices, and writes them into a stream.  The buffers of kernels
-and proxies take them all, and hold minutes of a slow line.  Orders wait behind them,
-and the last page says "live" when it arrives, although it is minutes old.
+A shop follows head office's change feed over 16 kbit/s, which is 2 kB a second.  Head
+office runs ``SET price:1`` with 4 kB every second, and writes each change into the
+stream.  After 90 s the shop would have only the price of second 45.  Each page of the
+feed would still say "live", and jobs for the shop would wait behind the pages.  TCP's
+flow control does not help: the buffers of kernels and proxies take minutes of the line.
 
-So a stream has a window.  Head office ends the stream when the pages of some seconds
-exceed it.  The shop then fetches the next page in pieces, and opens a new stream when
-pages fit again.  It also opens a new stream if a page arrives late, and such a page is
-not live.  A new stream begins at the last checkpoint, and so sends a key that has
-changed many times only once.
+So a stream has a window, the bytes that the line carries in about 2.5 s.  Head office
+ends the stream when the pages of that time exceed it.  The shop then fetches the next
+page in pieces, and opens a new stream when pages fit again.  It also opens a new stream
+if a page arrives late, and such a page does not count as live.  Each request begins at
+the last checkpoint, and so sends a key that has changed many times only once.  After 90
+s the shop has a price from the last 15 s.
 
 A line may become slow at any time, and one page within the old window then takes
 minutes.  So head office announces a long page, and the shop fetches it in pieces if it
 does not arrive in time.
+
+``Line.follow`` returns a ``PacedFeed`` for each ``--pull`` and ``--receive``.  Head
+office's half is ``_FeedBody`` in ``links/office.py``.  This module does no I/O.
+
+The cases are ``test_a_line_that_becomes_slow`` and
+``test_a_long_page_on_a_line_that_was_fast`` in ``tests/links/test_slow_lines.py``.
 """
 
 from __future__ import annotations
@@ -155,7 +164,10 @@ class PacedFeed:
         raise Closed
 
     async def _reopen_list(self) -> Page:
-        """Return a change: a list's new stream omits what has happened before it."""
+        """
+        Open a new stream for a list, and return a page that says that the list has
+        changed.  The new stream omits earlier pushes, so the queue must look again.
+        """
         await self.open()
         return Page([Change("")], "", live=True)
 
@@ -203,7 +215,9 @@ class PacedFeed:
         return self._pass_on(page, now)
 
     def _measure(self, stream: _Stream, page: Page, sent_at: float | None) -> None:
-        """Learn from a page; ``sent_at`` is None if head office runs 0.8.0."""
+        """
+        Adjust the window by a page's delay; head office of 0.8.0 gives no ``sent_at``.
+        """
         down, now = self._line.down, self._now()
         if sent_at is None and stream.was_live:
             return  # A pause may be due to the line, or to a source without changes.

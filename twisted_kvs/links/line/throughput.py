@@ -1,4 +1,8 @@
-"""Estimates how many bytes one direction of a line carries in a few seconds."""
+"""
+Estimates the window of a line: the bytes that one direction carries in a few seconds.
+
+``Line`` reports each request and answer here, and sends nothing longer than the window.
+"""
 
 from __future__ import annotations
 

@@ -1,10 +1,17 @@
 """
-Spares the line the upload of a value for which head office has no room, without I/O.
+Spares a slow line the upload of a value for which head office has no room.
 
-A shop pushes a new photo of 10 MB to a full head office, and then deletes old photos.
-The upload would take 20 minutes at 64 kbit/s, only to be refused, and the deletes would
-wait for it.  So the call that begins an upload says how much room it needs.  If head
-office refuses that, the mirror sends its other changes without the long value.
+Head office is at its cap.  A shop that mirrors ``sale:`` to it writes ``sale:new`` with
+1 MB, and then deletes old sales.  At 64 kbit/s the upload would take two minutes, only
+to be refused, and the deletes would wait for it.  Head office cannot refuse all long
+uploads, since deletes and overwrites must pass.
+
+So the call that begins an upload says how many bytes it adds, and which key it
+replaces.  ``Line`` makes that call with ``beginning_of``.  If head office refuses it,
+``update_what_fits`` sends the other changes without the long value, and tells
+``MirrorRecord.update`` that the value was refused.  This module does no I/O.
+
+The case is ``test_deletes_and_overwrites_pass`` in ``tests/links/test_pieces.py``.
 """
 
 from __future__ import annotations
@@ -45,7 +52,9 @@ def beginning_of(call: RuleCall[Any], body: bytes, text_bytes: int) -> BeginUplo
 
 
 async def update_what_fits(target: End, call: Update) -> Updated:
-    """Answer an ``Update``; values that were not even uploaded count as refused."""
+    """
+    Send an ``Update``; leave out the long values whose upload head office refuses.
+    """
     try:
         return await target.ask(call)
     except CapReached as error:

@@ -1,17 +1,31 @@
 """
-Finds the keys that differ between the two ends of a mirror, without I/O.
+Finds the keys of a mirror that something other than the link has changed.
 
-A shop cancels ``sale:2``, and the link deletes it at head office.  Then an import at
-head office writes the key again.  The shop's change feed has nothing to report, so the
-cancelled sale would stay for ever, while the link says "live".
+A mirror copies the keys with a prefix from a source to a target, by following the
+source's change feed.  With ``--push sale:``::
 
-So a mirror has anti-entropy, as replicas have.  The source divides its keys into
-ranges, with one digest for each, and the target computes the same digests.  Only for a
-range that differs do both list their keys.  An equal mirror costs less than a byte for
-each key.
+    head office   makes a backup, which has shop7:sale:a
+    shop          DEL sale:a; the link deletes it at head office
+    head office   imports the backup, which writes shop7:sale:a again
 
-A check only names keys.  The mirror copies them between the pages of its feed, so a
-change in flight costs a needless copy, and nothing else.
+The shop's feed has nothing to report, so the cancelled sale would stay for ever, while
+the link says "live".  To copy all keys from time to time would fill a slow line.
+
+So a mirror has anti-entropy, as replicas have.  The source divides its keys into ranges
+of 64, with one digest for each, and the target computes the same digests.  Only for a
+range that differs do both ends list their keys.  Here only the target lists ``a``, so
+the mirror reads that key at the source, finds no value, and deletes it.  An equal
+mirror of 10,000 keys costs less than 5,000 bytes.
+
+A check only names keys, in ``WantedKeys``.  The mirror copies them between the pages of
+its feed, so a change in flight costs a needless copy, and nothing else.
+
+``Mirror`` begins a ``Check`` when the link starts, once a day, and when an end asks for
+one, as after an import.  It calls ``step`` between two pages of the feed.
+``ends/digests.py`` answers the calls; this module does no I/O.
+
+The case is ``test_keep_with_a_deleted_sale`` in
+``tests/links/test_harsh_histories.py``.  See ``docs/reference/links.md#checks``.
 """
 
 from __future__ import annotations
@@ -39,7 +53,8 @@ class Check:
     def __init__(self, transfer: Transfer, wanted: WantedKeys) -> None:
         self._transfer, self._wanted = transfer, wanted
         self._after: str | None = ""
-        """The place where the next ranges begin; None after the last."""
+        """The place, a cursor in the order of the keys, where the next ranges begin;
+        None after the last range."""
         self._differing = deque[tuple[str, str]]()
         """The ranges that differ, each as the place before it and its last place."""
 

@@ -1,18 +1,35 @@
 """
-Brings the large values of a mirror to its target, without I/O.
+Keeps a mirror from sending a whole large value for each change of one item.
 
-A hash of 100,000 prices takes minutes on a slow line.  Inside the feed it would delay
-all other keys, and each changed price would send it again.  So the feed only names a
-large value, and the record lists it until it has arrived in one of three ways:
+Head office has the hash ``price:all`` with 3,000 fields, which a shop mirrors.  It runs
+``HSET price:all f7 new``.  If the change feed carried the key's new value, as it does
+for small keys, all fields would cross a slow line again, and delay all other keys.
 
-- A copy builds the value under a hidden name, part by part, and then renames it.
-- A comparison finds the spans in which the target's collection differs.
-- Patches replace such spans, and those that the feed reports.
+So the mirror sends a patch: all items in one span, which is a range of the hashes of
+their names.  Here that is the stored page with ``f7``, at most 64 fields.
 
-Invariant: if the mirror knows the shape of a collection (``commands/patches.py``), the
-target has that collection as of the checkpoint.  The exceptions are its dirty spans,
-what a comparison has not reached, and what the target has refused.  Shapes and spans
-are only in memory.  Without them, the next change begins with a comparison.
+Patches alone are not enough.  After ``RENAME next price:all``, no page says which
+fields are gone, and patching in place would show a mix of two hashes.  A patch is valid
+only while the collection keeps its shape, an id that changes when the collection is
+replaced (``commands/patches.py``).  So a large value arrives in one of three ways:
+
+- Patches, if the mirror knows the shape.  Spans that wait for a patch are dirty.
+- A comparison of digests, if the target has the collection but the shape is unknown,
+  as after a restart.  It marks the spans that differ as dirty.
+- A copy, if the target lacks the value, most of it differs, or it has no shape, as a
+  list.  The copy is built under a hidden name, part by part, and then renamed.
+
+The mirror's record lists the value in ``Progress.large`` until it has arrived.
+``Mirror`` calls ``take`` for each large value in the feed, and ``step`` between two
+pages of the feed.  This module does no I/O.
+
+Invariant: if the mirror knows the shape of a collection, the target has that collection
+as of the feed's checkpoint.  The exceptions are its dirty spans, the spans that a
+comparison has not reached, and the items that the target has refused.  Shapes and spans
+are only in memory.
+
+The cases are ``test_each_kind_of_change`` and ``test_a_replaced_hash_appears_at_once``
+in ``tests/links/test_patches.py``.  See ``docs/reference/links.md#mirrors``.
 """
 
 from __future__ import annotations
@@ -115,7 +132,7 @@ class LargeValues:
         self.clear()
 
     def clear(self) -> None:
-        """Forget all that is known about the target."""
+        """Forget all shapes, spans and copies, as when the target may have changed."""
         self.suspects: set[str] = set()
         """The values that only wait for a check to compare them."""
         self.stuck_reason = ""
@@ -140,7 +157,7 @@ class LargeValues:
         patches, which another try would send again."""
 
     def resume(self, found: Found) -> None:
-        """Go on after an error with what is still true."""
+        """After an error, keep only the state that agrees with the target's record."""
         if found is Found.OTHER_RECORD:
             self.clear()
         elif self._unconfirmed_copy and found is not Found.UNCHANGED:
@@ -149,7 +166,7 @@ class LargeValues:
         self._unconfirmed_copy = None
 
     def forget(self, name: str) -> None:
-        """Forget what is known about one value at the target."""
+        """Forget the shape and the spans of one value, and end its comparison."""
         self._shapes.pop(name, None)
         self._dirty.pop(name, None)
         self._refused_copies.pop(name, None)
@@ -171,8 +188,8 @@ class LargeValues:
         is_patch = bool(change.shape) and self._shapes.get(name) == change.shape
         header = replace(change, spans=[], items=NO_JSON)
         self._wanted.note_change(name)
-        # Also while other spans wait: a busy collection may change faster than its
-        # spans can be fetched.
+        # Write the patch even while other spans are dirty: a busy collection may change
+        # faster than its spans can be fetched.
         if is_patch and change.items and name not in self._refused_copies:
             if name in waiting:
                 waiting[name] = header
@@ -188,7 +205,7 @@ class LargeValues:
         return False
 
     def note_refusals(self, updated: Updated) -> None:
-        """Want the keys that an update has left out."""
+        """Add the keys that the target has left out of an update to the wanted keys."""
         for name, need in updated.refused.items():
             want = Want(need, need)
             if name in self._shapes:  # Another try compares and patches all of it.
@@ -208,7 +225,7 @@ class LargeValues:
 
     @property
     def next_at(self) -> float:
-        """When there is something to do."""
+        """When ``step`` next has work to do."""
         if self._copy or self._comparison:
             return -math.inf
         waiting = self._record.progress.large
@@ -311,7 +328,7 @@ class LargeValues:
             await self._record.apply([], replace(self._record.progress, large=waiting))
 
     def suspect(self, names: set[str]) -> None:
-        """Add keys to ``suspects``."""
+        """Mark large values that a check must still compare item by item."""
         self.suspects |= names
 
     async def _count_repair(self, name: str) -> None:

@@ -1,19 +1,35 @@
 """
-Keeps the keys of a prefix at the target equal to those at the source, without I/O.
+Keeps a copy of the keys with a prefix equal to its source, across cuts of the line.
 
-Head office changes prices all day, while the line to a shop is cut again and again.  To
-copy all prices after each cut would take longer than the line stays up.  So a mirror
-follows the source's change feed, and stores its checkpoint with each write at the
-target.  If the feed resets, the mirror writes all keys over the old keys, and then
-deletes the keys that the source no longer has.
+With ``--pull price:``, head office is the source of the prices, and a shop the target.
+To copy all prices after each cut could take longer than the line stays up.  So a mirror
+follows the source's change feed.  With each write it stores the feed's checkpoint in a
+record at the target (``record.py``), and goes on from there after a cut.
 
-Between two pages of the feed, a mirror does a little of its other work: large values
-(``large_values.py``), refused keys (``wanted_keys.py``) and checks (``checks.py``).
+That is not enough after a long cut, because the source forgets old deletes::
+
+    shop           has price:00000 to price:00019, and is cut off
+    head office    DEL price:00001, and later forgets that delete
+    the feed       resets: it lists the 19 keys that exist, and no delete
+
+If the mirror only wrote these keys, the shop would keep ``price:00001``.  If it emptied
+the prefix first, the shop would have no prices during the copy.  So it writes all keys
+over the old ones.  Then it sweeps: it lists the target's keys, and deletes those that
+the source lacks.  Only ``price:00001`` goes, and the other prices are never missing.
 
 Invariants: the target has each change up to the checkpoint in its record, except for
 the large values and deletes that the record marks as pending, and for the keys that it
 has refused.  Nothing is written or deleted unless the source has all writes of that
-checkpoint, or an operator has chosen to go on.
+checkpoint, or an operator has chosen to go on.  So a head office that is replaced by an
+empty one deletes no price: ``run`` raises ``WritesMissing``, and the rule holds.
+
+``Link`` (``link.py``) makes a ``Mirror`` for each ``--pull`` and ``--push``, and calls
+``run`` again after each error.  Between two pages of the feed, a mirror does a little
+of its other work: ``large_values.py``, ``wanted_keys.py`` and ``mirrors/checks.py``.
+This module does no I/O.
+
+The cases are ``test_never_empty`` and ``test_a_source_replaced_during_a_sweep`` in
+``tests/links/test_mirrors.py``.  See ``docs/reference/links.md#mirrors``.
 """
 
 from __future__ import annotations
@@ -86,7 +102,7 @@ class Mirror(Transfer):
     fills: bool = False
     """Whether the mirror only adds the keys that the target lacks, and then ends."""
     claim: Callable[[], Awaitable[bool]] | None = None
-    """Makes the target's keys read-only; it returns False if they were already."""
+    """Makes the target's keys read-only; returns False if they were read-only."""
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -95,13 +111,15 @@ class Mirror(Transfer):
         self._large = LargeValues(self, self._record, self._wanted)
         self._is_live = False
         self._polled_at = self._current_at = -math.inf
-        """When the feed was last read, and until when its pages have all changes."""
+        """When the feed was last read, and the time up to which the pages read so far
+        have all changes of the source."""
         self._seen_at_source: set[str] = set()
         self._reverse_mirror: Mirror | None = None
         self._check: Check | None = None
         self._checks_begun = self._checks_needed = 0
-        """Like ``checks_asked``: at the last begin of a check or full copy, and at the
-        last doubt about the target.  The daily check is no such doubt."""
+        """The value of ``checks_asked`` when the last check or full copy began, and
+        when the target last came into doubt.  The mirror is behind until
+        ``checks_done`` reaches the second number.  The daily check is no such doubt."""
         self._daily_check_at = math.inf
         self._had_new_calls = False
         self._must_copy_all = False

@@ -1,4 +1,33 @@
-"""Writes to the target of a mirror, each time together with its progress record."""
+"""
+Keeps a late request of a mirror from overwriting newer values at the target.
+
+A shop mirrors its sales to head office, the target, with ``--push sale:``::
+
+    SET sale:1 old    the link sends the change; the request hangs in the network
+    SET sale:1 new    the link has dialled again, and head office stores "new"
+    5 s later         the first request arrives, and would store "old"
+
+The shop's change feed has nothing more to report, so ``old`` would stay.  Closing the
+connection does not help, since a proxy may already have the request.
+
+So the target keeps a record of the mirror's progress, here in the hash
+``~link:mirror:shop7:push sale:``.  Each request names the record's ETag, and replaces
+the record atomically with the keys.  Around the write of ``new``, the record is::
+
+    before   {"id": "a0970c43c43a5bcf", "since": "c1.BhBzYWxl...wIkHAQA.1o1q..."}
+    after    {"id": "c14f297dc79a9a33", "since": "c1.BhBzYWxl...wIkNAQA._xNf..."}
+
+``since`` is the checkpoint in the shop's feed that head office has reached; the mirror
+goes on from there after a cut.  ``id`` is random, and new for each write.  The late
+request names the ETag from before, so it fails with ``ConditionFailed``, and ``new``
+stays.  The same condition stops a second node that runs the link, as in a partition.
+
+``Mirror`` and ``LargeValues`` write through ``update`` and ``apply``.  At its start and
+after each error, ``Mirror`` calls ``load``, which sees from the ``id`` whether the last
+write has arrived.  ``Progress`` in ``calls/mirrors.py`` has all fields of the record.
+
+The case is ``test_a_late_request`` in ``tests/links/test_mirrors.py``.
+"""
 
 from __future__ import annotations
 
@@ -26,6 +55,10 @@ class Found(Enum):
     LAST_WRITE = auto()
     """Its last write has arrived, although the answer has not."""
     PART_OF_LAST_WRITE = auto()
+    """
+    Only the first batches of its last write have arrived.  Each batch renews the
+    record's ETag, but only the last one changes its ``id``.
+    """
     OTHER_RECORD = auto()
     """Another link has written, or the target was restored.  So what the mirror
     remembers about the target may be wrong."""
@@ -39,7 +72,8 @@ class MirrorRecord:
         self._transfer, self.fills = transfer, fills
         self.stored = Stored([], "")
         self.progress = Progress()
-        """What the next write builds on; unlike ``stored``, it may be a new start."""
+        """The record from which the mirror goes on.  It is empty when a full copy is to
+        begin, while ``stored`` still has the target's old record."""
         self.written_at = self.confirmed_at = 0.0
         """When the record was last written, and when it was last seen unchanged."""
         self._last_id = ""

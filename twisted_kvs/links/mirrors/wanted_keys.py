@@ -1,12 +1,28 @@
 """
-The keys that a mirror must copy although its feed will not report them, without I/O.
+Remembers the keys that a mirror's target has refused, and copies them when they fit.
 
-Head office is at its cap, and refuses 1,000 sales of a shop.  To upload them every few
-seconds, until there is room, would cost gigabytes a day.  So the mirror goes on with
-its feed, and remembers only the names.  It asks the target for its room, and then reads
-those keys again that fit.  A check adds the keys that it finds to differ.
+A shop with a cap of 200 kB mirrors ``price:``.  Head office writes 30 keys
+``price:junk:N`` of 10 kB each, and the shop refuses the last ones.  If the mirror
+stopped there, no other price would arrive, nor would the deletes that make room.  If it
+skipped the keys, they would be missing for good: the change feed reports each change
+once.  To send them again every few seconds would cost gigabytes a day.
+
+So the mirror goes on with its feed, and remembers only each name and the room that the
+key needs.  Such a key is blocked.  While keys are blocked, ``unblock`` asks the target
+for its room, which is a short request.  When head office has deleted half of the junk,
+the blocked keys fit, and become due.  The mirror reads the due keys again at the
+source, and writes them.  A refused key that the feed reports as deleted is forgotten.
+
+``LargeValues.note_refusals`` calls ``refuse`` after each update of the target.  A check
+of the mirror (``mirrors/checks.py``) calls ``add`` for the keys that differ.
+``Mirror`` calls ``unblock`` and ``next_batch`` between two pages of its feed.
 
 The names are only in memory: each link begins with a check, which finds them again.
+This module does no I/O.
+
+The case is ``test_refused_keys_wait_for_room``, and with the deletes
+``test_a_restart_finds_the_refused_keys``, in ``tests/links/test_checks.py``.  See
+``docs/reference/links.md#refused-keys``.
 """
 
 from __future__ import annotations
@@ -40,6 +56,7 @@ class Want(NamedTuple):
     not_before: float = 0.0
     """For a refused large value: when a new state of it may be tried without room."""
     has_changed: bool = False
+    """Whether a refused large value has changed since, so that it may fit."""
 
 
 class WantedKeys:
@@ -81,13 +98,15 @@ class WantedKeys:
 
     @property
     def needs_check(self) -> bool:
-        """Whether to search for the forgotten keys, since many would fit in now."""
+        """
+        Whether a check should find the forgotten keys, since ``blocked`` has space.
+        """
         has_space = len(self.blocked) <= BLOCKED_MAX // 2
         return bool(self.forgotten) and has_space and not self.due
 
     @property
     def next_at(self) -> float:
-        """When there is something to do."""
+        """When a key is due, or the target must be asked for its room again."""
         return -math.inf if self.due else self._ask_at if self.blocked else math.inf
 
     def add(self, name: str, want: Want) -> None:
@@ -131,7 +150,7 @@ class WantedKeys:
             self.blocked[name] = want._replace(has_changed=True)
 
     async def unblock(self) -> None:
-        """Ask the target for its room if it is time, and let the keys go that fit."""
+        """Ask the target for its room if it is time, and make the keys due that fit."""
         transfer, now = self._transfer, self._transfer.world.now()
         if self.due or not self.blocked or now < self._ask_at:
             return
@@ -149,7 +168,12 @@ class WantedKeys:
         self._ask_at = now + self._pause_s if self.blocked else -math.inf
 
     def _note_room(self, room: Room) -> None:
-        """Note the room and its limit: keys that a check has found have no reason."""
+        """
+        Note the target's room, and whether a quota limits it.
+
+        The keys that a check has found were never refused, so only this answer can say
+        why they wait.
+        """
         if room.quota_reason and any(w.need < NEVER for w in self.blocked.values()):
             self._reason = room.quota_reason
         elif self._reason == self._quota_reason:
