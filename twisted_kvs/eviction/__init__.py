@@ -1,5 +1,5 @@
 """
-The cap on a node's data: chooses and evicts keys, or refuses writes (R45).
+The cap on a node's data: chooses and evicts keys, or refuses writes.
 
 Rule: R45, eviction.
 """

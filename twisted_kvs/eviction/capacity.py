@@ -1,5 +1,5 @@
 """
-The limits on the data of a node: its cap, and its disk (R45).
+The limits on the data of a node: its cap, and its disk.
 
 Say that a cache has a cap of 10 GB, but its disks are full at 8 GB.  It would never
 evict, and would refuse all writes.  So it lowers its cap while the disks of all its

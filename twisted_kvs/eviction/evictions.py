@@ -1,5 +1,5 @@
 """
-Evicts given keys, and knows whether a key may have been evicted (R45).
+Evicts given keys, and knows whether a key may have been evicted.
 
 Rules: R45, eviction; R46, absent members.
 """
@@ -105,7 +105,7 @@ class Evictions:
 
     def may_have_evicted(self, siblings: Antichain) -> bool:
         """Whether a key without a value may have one at a node that has renewed it."""
-        # An expired value whose bytes were freed counts as evicted, too (R46).
+        # An expired value whose bytes were freed counts as evicted, too.
         evictions = [version.evicted or is_evicting(version) for version in siblings]
         evictions += [has_deferred_delete(version.value) for version in siblings]
         return any(evictions) if siblings else self._may_have_forgotten

@@ -1,6 +1,5 @@
 """
-Keeps the data that clients can read below a node's cap: evicts, or refuses writes
-(R45).
+Keeps the data that clients can read below a node's cap: evicts, or refuses writes.
 
 The node that executes a write evicts for it in the same turn.  It needs no other node
 to evict, so a partition changes nothing.  Any other data above the cap, such as the
@@ -343,7 +342,7 @@ class Evictor:
 
 
 def has_rows(version: Version) -> bool:
-    """Whether a version is a list or stream with rows, or has pages (R42, R47)."""
+    """Whether a version is a list or stream with rows, or has pages."""
     value = version.value
     if is_paged(value):
         return True

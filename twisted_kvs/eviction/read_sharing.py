@@ -1,5 +1,5 @@
 """
-Tells the other replicas which keys were read here, so that LRU spares them (R45).
+Tells the other replicas which keys were read here, so that LRU spares them.
 
 Rule: R45, eviction.
 """

@@ -1,5 +1,5 @@
 """
-The order in which a node evicts keys, for each policy (R45).
+The order in which a node evicts keys, for each policy.
 
 No policy has an index of its own.  The store lists the versions of each actor in the
 order of their writing, all values by key, and those with a TTL by their expiry.
@@ -101,7 +101,7 @@ class Victims:
         if is_internal(key):
             return False
         # Spare majority keys: an eviction asks for no votes, and this node may be
-        # partitioned without knowing it (R53).
+        # partitioned without knowing it.
         return key not in self._majority_keys and key not in self._linked_keys
 
     def protected_kinds(self) -> list[str]:
@@ -110,7 +110,7 @@ class Victims:
         return protected + ["the keys of links"] * self._linked_keys.any
 
     def without_spared(self, proposed: list[VersionSummary]) -> list[VersionSummary]:
-        """Skip the hashes that were proposed only because their fields expire (R63)."""
+        """Skip the hashes that were proposed only because their fields expire."""
         if not self._is_volatile:
             return proposed
         applied = self._replica.antichains.applied

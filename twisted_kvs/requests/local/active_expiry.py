@@ -1,5 +1,5 @@
 """
-The primary writes a hash again when fields of it have expired (R63).
+The primary writes a hash again when fields of it have expired.
 
 No read depends on this.  But only a write reaches the feed, and so tracking clients and
 notifications.  It makes tombstones of the fields.  A second write drops these, and
@@ -51,7 +51,7 @@ class _Scan:
     """The progress through the index, for the majority keys or for all others."""
 
     is_voted: bool
-    """Majority keys are written apart: they may wait until a partition ends (R53)."""
+    """Majority keys are written apart: they may wait until a partition ends."""
     is_running: bool = False
     until_us: int = 0
     """The fields that expire up to this time are left to ``backlog``."""

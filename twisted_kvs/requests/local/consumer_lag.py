@@ -1,5 +1,5 @@
 """
-Counts the lag and the pending entries of consumer groups, for the metrics (R50).
+Counts the lag and the pending entries of consumer groups, for the metrics.
 
 Only the primary of the cluster counts, and only when it is asked.  It learns of a
 stream from a commit, or from the search of the ``Summarizer`` through all keys with

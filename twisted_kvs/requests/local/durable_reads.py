@@ -70,7 +70,7 @@ class DurableReads:
         while request.operation is Operation.QUERY:
             try:
                 replied = self._queries.query(request, DURABLE)
-                # A barrier asks only whether the primary has the payload (R39).
+                # A barrier asks only whether the primary has the payload.
                 is_barrier = self._standing.serves and request.is_barrier
                 return replied if is_barrier else self._standing.mark_if_stale(replied)
             except RunLater:

@@ -1,8 +1,8 @@
 """
 Decides how Redis commands run in a cluster with several primaries: which keys go to the
 cluster's primary instead of the site's primary, and which counters generate ids that
-are unique across nodes (R48).  Also records, for each list, which elements this node's
-clients have last read (R49).
+are unique across nodes.  Also records, for each list, which elements this node's
+clients have last read.
 
 Rules: R28, lost writes; R48, ordered keys and ids; R49, late elements;
 R53, majority keys.
@@ -51,7 +51,7 @@ class SiteRules:
         return _names_any(plan, self.ordered_keys)
 
     def needs_majority(self, plan: StepPlan) -> bool:
-        """Return whether a step names a majority key (R53)."""
+        """Return whether a step names a majority key."""
         return _names_any(plan, self.majority_keys)
 
     def forbidden_keys(self, options: RequestOptions) -> KeyPatterns | None:
@@ -105,7 +105,7 @@ class SiteRules:
         if dots is None:
             return leq(past, vv)
         # Check the cuts, too: the version vector also covers writes that were given up
-        # as lost (R28).
+        # as lost.
         return all(covers(vv, dot) and not cuts.above(dot) for dot in dots)
 
 

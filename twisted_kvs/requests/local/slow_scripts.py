@@ -15,7 +15,7 @@ says since when it has waited, and a node remembers when slow calls have ended.
 
 A connection is never refused for a call of its own.  As in Redis, both calls of a
 pipeline run.  A node's retry of a forwarded request waits, and gets the result of the
-first try (R22).
+first try.
 
 Rules: R22, repeated requests; R52, long steps.
 """

@@ -1,5 +1,5 @@
 """
-Job queues across nodes: receipts of pops (R43) and blocked clients (R44).
+Job queues across nodes: receipts of pops and blocked clients.
 
 Rules: R43, pops; R44, blocked clients.
 """

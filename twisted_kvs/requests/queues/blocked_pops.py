@@ -1,5 +1,5 @@
 """
-Carries the outcomes of blocked commands from the primary to their clients (R44).
+Carries the outcomes of blocked commands from the primary to their clients.
 
 Rule: R44, blocked clients.
 """

@@ -1,6 +1,6 @@
 """
 The client's node confirms the pops whose replies it has sent, by removing their
-receipts, the stored records of the pops.  The primary undoes all other pops (R43).
+receipts, the stored records of the pops.  The primary undoes all other pops.
 
 Rule: R43, pops.
 """

@@ -142,7 +142,7 @@ class Conflicts:
         if asked.keys:
             found = [one for one in found if one.key in asked.keys]
         elif "" in prefixes:
-            # The empty prefix stands only for the keys of database 0 (R35).
+            # The empty prefix stands only for the keys of database 0.
             found = [v for v in found if v.key[0] in prefixes or not is_encoded(v.key)]
         return newest([Losses(found[: asked.limit + 1], known.dropped_ts)], asked.limit)
 
@@ -196,7 +196,7 @@ class Conflicts:
             self._merge_added()
 
     def _scan(self, done: VersionVector, upto: VersionVector) -> _Work:
-        """Examine the keys of a delta in parts, which has bypassed memory (R7)."""
+        """Examine the keys of a delta in parts, which has bypassed memory."""
         antichains, storage = self._replica.antichains, self._storage
         at: Cursor | None = START
         while at is not None:

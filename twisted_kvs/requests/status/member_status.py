@@ -36,7 +36,7 @@ class MemberStatus:
     def roles(self) -> dict[str, object]:
         """
         Return the fields of the status that give this node's role, or why it has not
-        joined (R37), and that name the replicas and the primaries.
+        joined, and that name the replicas and the primaries.
         """
         members, no_primary_s = self._members, self._trends.no_primary_s()
         hindrance = self._primary_order.hindrance

@@ -1,6 +1,6 @@
 """
 Tracks the trends that an operator must watch in a long outage: since when members block
-compaction (R12), when the disk will be full, and since when this node has no primary.
+compaction, when the disk will be full, and since when this node has no primary.
 
 Nothing here changes how the node replicates or answers.
 

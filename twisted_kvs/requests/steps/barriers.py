@@ -35,7 +35,7 @@ class Barriers:
     async def bring_to_site(self, past: Payload) -> None:
         """
         Wait until this site has the writes of a step that the cluster's primary has
-        run, even if a disk is slow.  Give up if that primary cannot supply them (R39).
+        run, even if a disk is slow.  Give up if that primary cannot supply them.
         """
         runtime, at_primary = (
             self._runtime,
@@ -49,7 +49,7 @@ class Barriers:
 
     async def barrier(self, past: Payload) -> Payload | None:
         """
-        Wait until the primary of this site has the writes of a payload (R39).
+        Wait until the primary of this site has the writes of a payload.
 
         :returns: a payload with all that the primary has; None if writes are missing.
         """

@@ -80,15 +80,14 @@ class HttpSteps:
         Run a step for an HTTP client, which has its own payload and maybe an id.
 
         :param conditions: checks that write nothing; ``at`` of a rejection names one.
-        :returns: the result; if it has pops, also the callback that confirms them
-            (R43).
+        :returns: the result; if it has pops, also the callback that confirms them.
         """
         until = self._runtime.now() + self._runtime.settings.request_s
         await self._forwarder.ready()
         checked = {write.key for write in conditions}
         others = [key for key in dict.fromkeys(plan.keys) if key not in checked]
         ordered = plan.needs is not StepKind.READS
-        # The conditions of HTTP clients are exclusive in the whole cluster (R39).
+        # The conditions of HTTP clients are exclusive in the whole cluster.
         is_local = ordered and not conditions and plan.needs is not StepKind.DECISION
         is_local = is_local and not self._site_rules.is_ordered(plan)
         site = self._sites.own if is_local else WHOLE_CLUSTER

@@ -67,7 +67,7 @@ class NodeSteps:
         return list(map(unpack_reply, result.replies))
 
     async def renew_keys(self, keys: list[str]) -> None:
-        """Renew keys with their present TTLs, each at its primary (R45)."""
+        """Renew keys with their present TTLs, each at its primary."""
         ordered = self._site_rules.ordered_keys or ()
         # Skip majority keys, which could delay the other keys until the partition ends.
         keys = [

@@ -1,5 +1,5 @@
 """
-Warns of key patterns (R48) with which a cluster loses or repeats jobs: a known library
+Warns of key patterns with which a cluster loses or repeats jobs: a known library
 lacks its patterns, or the patterns of two members differ.
 
 Nothing here changes how the node routes or answers.

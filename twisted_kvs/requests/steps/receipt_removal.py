@@ -40,7 +40,7 @@ class ReceiptRemover:
 
     async def remove(self, receipts: list[str], pops: Callable[[], Payload]) -> None:
         """
-        Remove the receipts of answered pops, even at a removed node (R43).
+        Remove the receipts of answered pops, even at a removed node.
 
         :param pops: returns a payload that covers the pops; it may grow meanwhile.
         """

@@ -2,7 +2,7 @@
 Runs the steps of a client, and sends those again that a replica has sent back.
 
 The steps of all clients, Redis or HTTP, go through ``StepRunner.run``, so that
-``Confirmations`` knows of each pop that a client gets (R43).
+``Confirmations`` knows of each pop that a client gets.
 
 Rules: R43, pops; R52, long steps; R53, majority keys.
 """
@@ -77,7 +77,7 @@ class StepRunner:
         outcomes of those that have run.
 
         A step that meets an element to pop at another replica is sent again, to the
-        cluster's primary (R43).  A step that is not ready is sent again after a pause,
+        cluster's primary.  A step that is not ready is sent again after a pause,
         and a long step is sent again alone.  None of these steps has run;
         ``StepResender`` handles the steps that may have run.
 
@@ -175,7 +175,7 @@ class StepRunner:
     def hand_out(self, client: StepClient, outcome: Reply) -> Reply:
         """
         Return an outcome, and confirm its pops when its reply is sent.  If the client
-        is gone, return ``ClientLeft``; the primary then undoes the pops (R43).
+        is gone, return ``ClientLeft``; the primary then undoes the pops.
         """
         if isinstance(outcome, Popped):
             if not client.takes_pops():

@@ -2,7 +2,7 @@
 Makes a request of steps for Redis clients or for this node itself.
 
 Steps for the cluster's primary leave this site.  Their request first collects the
-writes of this site, and brings their own writes back before it ends (R39).
+writes of this site, and brings their own writes back before it ends.
 
 Rule: R39, sites.
 """

@@ -27,7 +27,7 @@ from .prerequisites import Prerequisites
 from .retries import Retries
 
 LOCK_RETRY_S = 0.02
-"""The pause before a write is tried again whose key a long step has locked (R52)."""
+"""The pause before a write is tried again whose key a long step has locked."""
 
 
 @define(eq=False, repr=False, slots=False)

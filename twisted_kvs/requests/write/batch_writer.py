@@ -1,6 +1,6 @@
 """
 Creates (mints) the versions of a batch, and answers its requests when the batch is
-durable (R3, R21).
+durable.
 
 Rules: R3, write; R20, retired actors; R21, batches; R48, ordered keys and ids;
 R52, long steps; R53, majority keys.
@@ -96,7 +96,7 @@ class BatchWriter:
         return records, written[-1]
 
     def apply_long(self, batch: OpenBatch, long: LongBatch) -> None:
-        """Apply the versions of a long step, and answer after the commit (R52)."""
+        """Apply the versions of a long step, and answer after the commit."""
         replica, committer = self.replica, self.committer
         watched = batch.values if self.on_minted else ()
         before = {key: long.snapshot.siblings(key) for key, _, _ in watched}
@@ -125,7 +125,7 @@ class BatchWriter:
         for one in batch.accepted:
             requests.append(one.request)
             # Do not push before the commit if the batch has generated ids or uses
-            # majority keys: both depend on this node's own disk (R53).
+            # majority keys: both depend on this node's own disk.
             has_ids = one.makes_ids or one.makes_entry_ids
             if has_ids or one.request.options.placement.majority:
                 speculative = 0

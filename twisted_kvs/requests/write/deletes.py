@@ -42,10 +42,10 @@ class Deletes:
     def needs_tombstone(self, write: Write, request: KeyRequest) -> bool:
         """
         Whether a delete needs a tombstone: the key has a value here, this node lacks
-        writes that the client has seen, or the request restores losing siblings (R9).
+        writes that the client has seen, or the request restores losing siblings.
         """
         # A value that has expired here, or was evicted, needs a tombstone, too: other
-        # nodes may still show it (R27, R45).
+        # nodes may still show it.
         replica = self._replica
         return not write.checks_only and (
             replica.has_value(write.key)
@@ -69,7 +69,7 @@ class Deletes:
         evicted, siblings = self._evictions.may_have_evicted, context.state.outline
 
         def must_delete(edit: Edit, stored: Antichain) -> bool:
-            # The value may have been evicted here, and renewed elsewhere (R45).
+            # The value may have been evicted here, and renewed elsewhere.
             if edit.if_evicted:
                 return self._runtime.settings.evicts and evicted(stored)
             has_value = visible(stored) or _may_have_expired_fields(stored)
@@ -85,7 +85,7 @@ class Deletes:
     def may_renew(self, request: KeyRequest, version: Version) -> bool:
         """
         Whether this node may write a value again with a new TTL, without the risk of
-        reviving a value whose delete was compacted (R31).
+        reviving a value whose delete was compacted.
 
         That is safe if this node serves, or has made the value and no peer is known to
         have it.  One of the first K members always pulls, so compaction waits until it

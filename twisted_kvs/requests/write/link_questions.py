@@ -1,5 +1,5 @@
 """
-Asks the primary how much room the writes of links have left, and what shops keep (R45).
+Asks the primary how much room the writes of links have left, and what shops keep.
 
 A question travels as a write request that writes nothing.  At the primary,
 ``link_writes.py`` answers it.
@@ -39,7 +39,7 @@ class LinkQuestions:
     async def room(self, *, for_mirror: bool) -> float:
         """
         Ask the primary by how many bytes a link's mirror, or another writer, may still
-        grow the data; infinite if nothing limits it (R45).
+        grow the data; infinite if nothing limits it.
         """
         question = LinkOptions(for_mirror=for_mirror, asks_room=True)
         if replies := await self._ask_primary(question):

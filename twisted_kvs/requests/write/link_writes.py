@@ -1,6 +1,6 @@
 """
 Keeps the writes of links within their room and their quota, and answers the questions
-of links about both (R45).  ``link_questions.py`` asks these questions.
+of links about both.  ``link_questions.py`` asks these questions.
 
 Rule: R45, eviction.
 """

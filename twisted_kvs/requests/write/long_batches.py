@@ -1,6 +1,5 @@
 """
-Creates the versions of a long step's writes in slices, and applies them in one turn
-(R52).
+Creates the versions of a long step's writes in slices, and applies them in one turn.
 
 Rules: R44, blocked clients; R49, late elements; R52, long steps.
 """
@@ -74,7 +73,7 @@ class LongBatches:
                 if values:
                     batch.accepted, batch.values = [accepted], values
                     self._batch_writer.apply_long(batch, versions)
-                    self._pop_server.wake_all()  # Blocked clients come first (R44).
+                    self._pop_server.wake_all()  # Blocked clients come first.
                 return bool(values)
 
             answer = self._executor.execute_as(request, add)

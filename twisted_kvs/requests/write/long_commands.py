@@ -1,6 +1,6 @@
 """
 Runs the commands of a long step that may write, and ends or restarts the step when this
-node may no longer write for it (R52).
+node may no longer write for it.
 
 Rules: R22, repeated requests; R43, pops; R48, ordered keys and ids; R52, long steps.
 """
@@ -119,7 +119,7 @@ class LongCommands:
             if replica.writers is not writers or replica.cuts.known != cuts:
                 raise MustRestart
             # Restart if this node was also the cluster's primary when the step began,
-            # and has lost that role since (R43, R48).
+            # and has lost that role since.
             if cluster_term is not None and not (
                 cluster.is_primary and cluster.term == cluster_term
             ):

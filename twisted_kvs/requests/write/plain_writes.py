@@ -71,7 +71,7 @@ class PlainWrites:
         return None
 
     def _grows_data(self, request: KeyRequest) -> bool:
-        """Whether the writes of a request take more space than they free (R45)."""
+        """Whether the writes of a request take more space than they free."""
         if request.options.link.for_mirror:
             return False  # ``Room`` decides, once the chunks are in stored form.
         outline = self._replica.antichains.outline

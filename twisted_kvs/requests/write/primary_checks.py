@@ -1,6 +1,6 @@
 """
 The checks of a write request that only the primary may execute: that this node still is
-the primary, and that the request's conditions hold (R23).
+the primary, and that the request's conditions hold.
 
 Rules: R23, the primary; R33, changes of CRDTs.
 """
@@ -77,7 +77,7 @@ class PrimaryChecks:
     def _check_repeat(self, request: KeyRequest) -> Unanswered | None:
         """
         Return an error if this node cannot rule out that an earlier, unanswered try of
-        a request was executed (R33).
+        a request was executed.
 
         The request's id would show that, but ids expire, and are lost when any node
         restarts.  Say that the primary stores a ``SETNX lock me``, restarts before it
@@ -97,7 +97,7 @@ class PrimaryChecks:
     def _check_conditions(self, request: KeyRequest) -> ConditionFailed | None:
         """
         Check a request's conditions against this node's in-memory state, which includes
-        uncommitted writes (R23).
+        uncommitted writes.
 
         :returns: the error if a condition does not hold.
         :raises NotServing: if this node may lack writes.

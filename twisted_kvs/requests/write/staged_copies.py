@@ -1,6 +1,6 @@
 """
 Gets a staged batch to another replica before its long step is answered.  No push
-carries such a batch, so the replicas have to pull it (R52).
+carries such a batch, so the replicas have to pull it.
 
 Rules: R3, write; R52, long steps.
 """
