@@ -1,9 +1,29 @@
 """
-The limits on the data of a node: its cap, and its disk.
+Keeps a cache writable whose disks fill up before it reaches its cap (``maxmemory``).
 
-Say that a cache has a cap of 10 GB, but its disks are full at 8 GB.  It would never
-evict, and would refuse all writes.  So it lowers its cap while the disks of all its
-replicas are full.
+Three replicas have a cap of 1 GiB and the policy ``allkeys-lru``.  Their disks run out
+of space while the data is far below the cap.  By the cap alone the cache would never
+evict, so it would refuse all new data until an operator made room.
+
+It is not enough for a node to evict when its own disk is full.  An eviction is
+replicated, so one small disk would remove keys from the replicas that have room.  So a
+node lowers its cap only while all live replicas are short of space::
+
+    nodes 0 and 1 are short of space    the cap stays, and so do all keys
+    node 2 is short of space, too       the cap drops to what fits, and keys are evicted
+    one disk has room again             the configured cap holds again
+
+The cap also stays on the smaller side of a partition, because the other side may have
+room.  And it stays if the keys that the policy may evict are too small to end the
+shortage: they would be lost in vain.
+
+``Evictor.beat`` calls ``fit_cap_to_disk`` in each round of gossip, and evicts down to
+``cap_bytes``.  ``Evictor.charge`` calls the two ``check_`` methods before a write.  The
+module also warns of members that have another cap or policy.
+
+The tests are ``test_a_cache_evicts`` and ``test_no_eviction_in_vain`` in
+``tests/protocol/test_full_disks.py``.  See ``docs/internals/protocol/replication.md``
+for full disks.
 
 Rules: R6, knowledge, applied and durable; R45, eviction.
 """

@@ -1,9 +1,10 @@
 """
 Measures the kept data: the keys and values that an eviction policy cannot evict.
 
-A cache is always at its cap, so its size does not say whether it has room for more keys
-of links.  The store does not count the kept data, which would make every write dearer.
-So a census scans the store, in slices, and only while a link needs the result.
+A cache is always at its cap, so its size does not say whether it has room for the keys
+that a link to another cluster mirrors into it.  Only the kept data says that.  The
+store does not count it, because that would slow down every write.  So a census scans
+the store, in slices, and only while ``Room`` needs the result for a link.
 
 Rule: R45, eviction.
 """
@@ -43,6 +44,7 @@ class Count:
     without_ttl: int = 0
     """The other bytes that a volatile policy does not evict."""
     mirrored: int = 0
+    """The bytes that mirrors have added since the scan began."""
     queries: int = 0
     valid_until: float = -math.inf
 

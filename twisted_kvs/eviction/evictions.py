@@ -1,5 +1,30 @@
 """
-Evicts given keys, and knows whether a key may have been evicted.
+Evicts keys in such a way that no newer write on another node is lost.
+
+All replicas have ``key = first``, and node 2 is cut off.  Suppose that an eviction were
+an ordinary ``DEL``::
+
+    node 2    SET key second
+    node 0    is full, and later evicts "first" with a DEL
+    the partition heals
+    GET key   nil: the DEL has the later timestamp, and wins against "second"
+
+Node 0 only wanted the space of ``first``.  But it cannot just drop its own copy either.
+Gossip compares version vectors, not data, so the replicas would differ for good.
+
+So an eviction is a replicated write, but a weak one: it replaces the versions that this
+node has, and loses against a newer concurrent write.  ``GET key`` returns ``second``.
+``core/replica/operations/eviction.py`` makes such writes.  This module decides whether
+the node may make them now, and spares a key that was written after it was chosen.
+``Evictor`` and ``OutdatedWrites`` call ``evict`` with the keys that they have chosen.
+
+A client's own ``DEL`` of an evicted key must still win against the other side, although
+it finds no value here.  So ``Deletes`` asks ``may_have_evicted``, and writes a
+tombstone if the answer is yes.
+
+The tests are ``test_concurrent_write_wins`` and ``test_delete_after_eviction`` in
+``tests/eviction/test_replicas.py``.  All cases:
+``docs/internals/protocol/eviction.md``.
 
 Rules: R45, eviction; R46, absent members.
 """
@@ -32,7 +57,7 @@ from .victims import Victims
 
 @define(eq=False, repr=False, slots=False)
 class Evictions:
-    """Writes the evictions of this node, when it may."""
+    """Writes the evictions of this node, and knows when it must not evict."""
 
     _runtime: Runtime
     _members: Members
@@ -53,9 +78,12 @@ class Evictions:
         self._may_have_forgotten = self._settings.evicts and bool(
             self._replica.applied.floor
         )
-        """Whether compaction may have dropped evictions that an absent member has not
-        seen.  A new process assumes so until each member has reported all writes below
-        the floor, whose history this node has dropped."""
+        """
+        Whether compaction may have dropped evictions that an absent member has not
+        seen.  Any missing key may then be an evicted one.  A new process assumes so
+        until each member has reported all writes below the floor, the vector up to
+        which this node has dropped history.
+        """
 
     def evict(self, keys: Mapping[str, float]) -> list[Version]:
         """
@@ -104,8 +132,13 @@ class Evictions:
         return self.can_evict and not must_wait
 
     def may_have_evicted(self, siblings: Antichain) -> bool:
-        """Whether a key without a value may have one at a node that has renewed it."""
-        # An expired value whose bytes were freed counts as evicted, too.
+        """
+        Whether a key has no value here only because it may have been evicted.  Another
+        node may then still show it.
+
+        :param siblings: the key's stored versions; empty if nothing is stored.
+        """
+        # An expired value whose bytes were freed early counts as evicted, too.
         evictions = [version.evicted or is_evicting(version) for version in siblings]
         evictions += [has_deferred_delete(version.value) for version in siblings]
         return any(evictions) if siblings else self._may_have_forgotten

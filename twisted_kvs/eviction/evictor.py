@@ -1,9 +1,29 @@
 """
-Keeps the data that clients can read below a node's cap: evicts, or refuses writes.
+Keeps the data that clients can read below a node's cap (``maxmemory``): evicts keys, or
+refuses writes.
 
-The node that executes a write evicts for it in the same turn.  It needs no other node
-to evict, so a partition changes nothing.  Any other data above the cap, such as the
-writes of the other side after a partition, is evicted in the background.
+Say that the cap has room for 100 values, and a client writes 300 with a TTL.  Under any
+policy that evicts, each ``SET`` succeeds and about 100 keys remain.  An eviction is
+itself a write here (``evictions.py``), so eviction in the background alone could fall
+ever further behind a fast client.  So the node that executes a write evicts for it, in
+the same turn of the event loop.  It needs no other node for that, so a partition
+changes nothing.
+
+* Before a write, the write path asks ``refusal``.  It gets Redis' ``OOM`` error if the
+  data exceeds the cap and the policy finds no key to evict.
+* ``Batcher.add`` calls ``charge`` with the size of the write.  If eviction is far
+  behind, that raises ``Overloaded``, and the write has to wait; deletes still pass.
+* After the writes, ``WriteCoalescer`` calls ``keep_pace``, which evicts in the order of
+  ``victims.py``.
+* ``Node`` calls ``beat`` in each round of gossip.  It has any other excess evicted in
+  the background, such as the writes of the other side after a partition.
+
+A long list or a large collection keeps its elements in rows, internal keys of their
+own.  Rows are never chosen; ``RowSweeper`` removes them once their key is gone.
+
+The example is ``test_each_policy_keeps_the_cap`` in
+``tests/eviction/test_policies.py``.  All cases:
+``docs/internals/protocol/eviction.md``.
 
 Rules: R42, sequences and rows; R45, eviction; R46, absent members; R47, pages.
 """
@@ -107,7 +127,10 @@ class Evictor:
 
     @property
     def evicted(self) -> int:
-        """How many keys this node has evicted or found freed early since its start."""
+        """
+        How many keys this node has evicted since its start.  That includes the expired
+        values whose bytes it has freed while a member was absent.
+        """
         return self._evictions.count + self._absences.freed_early
 
     @property
@@ -200,7 +223,9 @@ class Evictor:
         self._compactor.keep_pace()
 
     def beat(self) -> None:
-        """Do the periodic work; call it in every round of gossip."""
+        """
+        Update the size and the cap, and evict any excess; call it in each gossip round.
+        """
         if not self._committer.is_failing:
             age_us = BLOCKED_AGE_US if self._compactor.blocked_by() else HIDDEN_AGE_US
             self._readable_size.hide_expired(age_us=age_us)
@@ -268,7 +293,10 @@ class Evictor:
         return sum([len(v.key) + chosen[v.key].length for v in evictions])
 
     def _choose(self, size: int) -> list[VersionSummary]:
-        """Return the next victims, up to the first long list, which may suffice."""
+        """
+        Return the next victims, of about ``size`` bytes.  Stop at the first one with
+        rows: their size is unknown here, and may be enough.
+        """
         chosen: list[VersionSummary] = []
         queries, antichains = 0, self._replica.antichains
         while size > 0 and len(chosen) < SLICE_KEYS and queries < SLICE_QUERIES:

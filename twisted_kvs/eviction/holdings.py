@@ -1,8 +1,10 @@
 """
-Measures a holding: what one rule of a shop keeps in the store of this replica.
+Measures a holding: the keys that one rule of a shop fills at head office, such as all
+keys under ``shop7:sale:``.  ``Quotas`` needs their size.
 
-The store does not sum up ranges of keys, which would make every write dearer.  So a
-scan reads the lengths of the values, and of the rows of large values.
+The store does not sum up ranges of keys, because that would slow down every write.  So
+a scan reads the lengths of the values, and of the rows: the internal keys that hold the
+elements of a large value.
 
 Rules: R42, sequences and rows; R45, eviction.
 """
@@ -29,7 +31,7 @@ QUERY_COST = 10
 
 @define(eq=False, repr=False)
 class Holdings:
-    """Scans the store of one replica."""
+    """Scans the store of one replica for the keys of a holding."""
 
     _runtime: Runtime
     _replica: Replica
@@ -55,7 +57,8 @@ class Holdings:
         yield from self._range(holding.key, end=holding.key + "\0")
         yield from self._with_prefix(rows_of(holding.key))
         for prefix in holding.prefixes:
-            # Rows are sorted by the length of their head first.
+            # Rows are sorted first by the length of the key that they belong to, so
+            # each length needs a query of its own.
             lengths = set[int]()
             for found in self._with_prefix(prefix):
                 lengths.update(len(one.key) for one in found)

@@ -1,15 +1,24 @@
 """
-Keeps each shop within its quota at head office.
+Keeps each shop within its quota at head office, so that one shop cannot take the room
+of all others.
 
-A shop has a quota of 100 MiB, and 100,000 keys.  To measure them for each sale would
-take 0.2 s.  To let each node add up what it admits would give the shop 100 MiB at every
-node.  But all writes of a link run at the primary, which knows by how much each one
-grows the data.  So the primary measures a holding (``holdings.py``) once, and then adds
-each growth to that count.
+A shop is a cluster of its own that sends keys to head office over a link.  Say that it
+has a quota of 20,000 bytes, and writes 50 sales of 1,000 bytes.  Head office must store
+20 of them, and refuse the others until there is room.
+
+To measure the shop's keys for each sale is too slow: 100,000 keys take 0.2 s.  To let
+each node add up what it admits would give the shop its quota at every node.  But all
+writes of a link run at the primary, which knows by how much each one grows the data.
+So the primary measures a holding, the keys that one rule of the shop fills
+(``holdings.py``), once.  It then adds each growth to that count.
 
 A count does not see that a key expires, or that a worker pops an element.  So it is
 renewed when a write does not fit, and when it is old.  Such scans share a small part of
 the node's time; until one ends, the last count decides.
+
+``LinkWrites.claim`` calls ``check`` for each write of a shop with a quota, and ``note``
+if the write is admitted.  The tests are ``test_keys_wait_until_the_quota_is_raised``
+and ``test_expired_keys_free_room`` in ``tests/links/test_quota.py``.
 
 Rule: R45, eviction.
 """
@@ -57,7 +66,9 @@ class _Count:
     """The bytes of a holding, and the scan that will replace them."""
 
     has_quota: bool
-    """Only then do writes add their growth."""
+    """
+    Whether the shop has a quota.  If not, writes do not add their growth to ``bytes``.
+    """
     bytes: int | None = None
     counted_at: float = -math.inf
     cost: int = 0
@@ -66,6 +77,8 @@ class _Count:
 
 @define(eq=False)
 class _Scan:
+    """One measurement of a holding, which runs in slices."""
+
     holding: Holding
     count: _Count
     queries: Iterator[tuple[int, int]]
@@ -73,7 +86,10 @@ class _Scan:
     bytes: int = 0
     cost: int = 0
     added: int = 0
-    """The growth that was not durable at the start; the scan may see any of it."""
+    """
+    The growth by writes that were not durable when the scan began, or came later.  The
+    scan may see any part of it.
+    """
 
     def result(self) -> int:
         """Return the count closest to the old one that agrees with this scan."""
@@ -83,7 +99,9 @@ class _Scan:
 
 @define(eq=False, repr=False, slots=False)
 class Quotas:
-    """The counts of the primary."""
+    """
+    Counts the bytes of each shop at the primary, and checks writes against quotas.
+    """
 
     _runtime: Runtime
     _holdings: Holdings
@@ -237,9 +255,8 @@ class Quotas:
             raise
         if scan.urgency is not _Urgency.WRITE_WAITS:
             self._credits[scan.urgency] -= scan.cost - before
-        elif (
-            count.scan
-        ):  # Take turns, so that a small shop does not wait for large ones.
+        elif count.scan:
+            # Take turns, so that a small shop does not wait for large ones.
             queue[scan] = queue.pop(scan)
         return scan.cost - before
 

@@ -1,6 +1,29 @@
 """
 Tells the other replicas which keys were read here, so that LRU spares them.
 
+An LRU cache has room for 100 keys, and holds ``k0000`` to ``k0089``, oldest first.
+Each replica answers HTTP reads from its own store, so it sees only a part of all
+reads::
+
+    node 1    GET k0001
+    node 0    takes 50 new keys, and evicts the oldest ones, k0001 among them
+    node 1    GET k0001    not found: an eviction is replicated like any write
+
+To store the time of each read with its key would turn every read into a replicated
+write.  So each node keeps these times in memory, by a hash of the key, and sends the
+new ones to the other live replicas.  Node 0 then ranks ``k0001`` by its read at node 1,
+and spares it.  A replica that has restarted or was away gets the latest of all known
+reads, including its own.
+
+``Node`` calls ``beat`` in each round of gossip.  ``Evictions.may_choose`` asks
+``awaits_reads``, so that a node chooses no victim just after a replica has returned,
+while the reads of that replica are on their way.  ``renewals.py`` protects the keys
+that are read during the partition itself.
+
+The tests are ``test_reads_elsewhere`` and ``test_restart`` in
+``tests/eviction/test_replicas.py``.  All cases:
+``docs/internals/protocol/eviction.md``.
+
 Rule: R45, eviction.
 """
 

@@ -39,7 +39,9 @@ class ReadableSize:
         self._on_counted: Callable[[], None] = lambda: None
 
     def when_counted(self, callback: Callable[[], None]) -> None:
-        """Name the one function to call when a count of expiries awaits its commit."""
+        """
+        Set the function to call when ``count_expired`` needs a commit to take effect.
+        """
         self._on_counted = callback
 
     @property
@@ -56,7 +58,10 @@ class ReadableSize:
         return self.durable_bytes + growth
 
     def excess_bytes(self, limit: int) -> int:
-        """Return by how many bytes the applied state exceeds a limit, or 0."""
+        """
+        Return by how many bytes the data exceeds a limit, with uncommitted writes; or
+        0.
+        """
         stored = self.durable_bytes
         if stored + self._committer.waiting_bytes <= limit:
             return 0

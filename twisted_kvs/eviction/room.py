@@ -1,12 +1,21 @@
 """
 Keeps mirrors from filling a cluster: they leave a tenth of the cap free.
 
-Say that head office has a cap of 16 MiB, and a bug in one shop writes 24 MB under its
-pushed prefix.  No policy evicts these keys, and no client may delete them.  Without a
-limit, head office evicts all its own keys, and then refuses the orders of every shop.
-So the node that executes a mirror's write refuses it if the kept data (``census.py``)
-would then exceed nine tenths of a replica's cap.  Mirrors also stop before other
-writers when this node's disk fills up.
+A mirror copies the keys under a prefix from one cluster to another, over the link
+between a shop and its head office.  No policy evicts the copies, and no client may
+delete them.  Say that a shop has a cap of 100,000 bytes, and head office sends it ever
+more prices.  Without a limit, the shop evicts all its own keys, and then refuses every
+sale.
+
+A limit on the size of all data would not do: a cache is always at its cap, and would
+take no price.  So the limit applies to the kept data, which the policy cannot evict
+(``census.py``).  The node that executes a mirror's write refuses it if the kept data
+would then exceed nine tenths of any replica's cap.  The prices stop at 90,000 bytes,
+and sales go on.  Mirrors also stop before other writers when this node's disk fills up.
+
+``LinkWrites`` calls ``claim`` for each write of a mirror, and ``left`` when a link asks
+how much it may send.  The tests are ``test_a_flood_leaves_a_tenth`` and
+``test_a_full_cache_takes_its_prices`` in ``tests/links/test_room.py``.
 
 Rule: R45, eviction.
 """
@@ -41,7 +50,7 @@ count allows it.  So a few new prices do not wait for the scan of a large cache.
 
 
 class _Limit(NamedTuple):
-    """How much kept data a writer may bring about, because of one cap."""
+    """The most kept data that one replica's cap allows after a write."""
 
     cap: Cap
     kept_max: int

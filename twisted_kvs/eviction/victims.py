@@ -1,8 +1,16 @@
 """
-The order in which a node evicts keys, for each policy.
+Proposes the keys to evict, in the order of the eviction policy.
 
-No policy has an index of its own.  The store lists the versions of each actor in the
-order of their writing, all values by key, and those with a TTL by their expiry.
+Redis compares random samples of keys.  Here that would need another index, and would
+scatter the deletes over the file.  So each policy uses an order that the store has:
+
+* LRU reads the versions of each actor (a writing process) in the order of their
+  writing, and moves a key back if it was read since.
+* ``volatile-ttl`` and ``volatile-random`` read the values with a TTL by their expiry.
+* ``allkeys-random`` reads all values by key.
+
+No policy evicts internal keys, majority keys or the keys of links.  ``Evictor`` takes
+the proposals from ``Victims.order``.
 
 Rules: R45, eviction; R53, majority keys; R63, TTLs of fields.
 """
@@ -120,7 +128,8 @@ class Victims:
             if not (shown := visible(applied(version.key)))
             or key_expiry(shown.value, shown.expires)
         ]
-        # The scan has counted each as a proposal; count it as skipped instead.
+        # The scan has subtracted one from ``_skipped`` for each of these hashes.  Count
+        # them as skipped instead.
         self._skipped += 3 * (len(proposed) - len(kept))
         return kept
 

@@ -1,12 +1,30 @@
 """
-The primary writes a hash again when fields of it have expired.
+Tells clients of expired hash fields, and frees the space of these fields.
 
-No read depends on this.  But only a write reaches the feed, and so tracking clients and
-notifications.  It makes tombstones of the fields.  A second write drops these, and
-frees their space, when every member has the first.
+Reads hide an expired field by the clock, so they need no write.  But only a write
+reaches the change feed, and with it keyspace notifications and client-side caches::
 
-The store's index says which hashes and pages are due, so nothing is lost by a restart
-or a failover.
+    HEXPIRE h 3 FIELDS 1 f0
+    CLIENT TRACKING ON
+    HGET h f0        the client caches the value
+    3 s later        no write, so no invalidation: the client uses the value for ever
+
+The field would also stay on the disk until a client wrote the hash again.
+
+An ``HDEL`` at the time of expiry would do too much.  A client on the other side of a
+partition may have prolonged the field's TTL, and the delete would win against that.  So
+the primary runs ``KVS.DROPEXPIRED``, which moves the expired fields, intact, among the
+tombstones of the hash.  That write invalidates ``h``, and a concurrent ``HEXPIRE`` can
+still bring the field back.  A second write drops the tombstones, and frees their space,
+when every member has the first.
+
+``Node`` calls ``beat`` in each round of gossip; only the primary acts on it.  An index
+in the store says which hashes, and which pages of large hashes, are due.  So nothing is
+lost by a restart or a failover.
+
+The tests are ``test_tracking`` in ``tests/resp/test_field_ttls.py``, and
+``test_expiry_is_no_removal`` in ``tests/protocol/test_field_ttls.py``.  All cases:
+``docs/internals/protocol/redis-commands.md``.
 
 Rules: R34, garbage collection in CRDTs; R53, majority keys; R63, TTLs of fields.
 """
@@ -51,16 +69,27 @@ class _Scan:
     """The progress through the index, for the majority keys or for all others."""
 
     is_voted: bool
-    """Majority keys are written apart: they may wait until a partition ends."""
+    """
+    Whether this is the scan for majority keys.  They have their own, because their
+    writes may wait until a partition ends.
+    """
     is_running: bool = False
     until_us: int = 0
-    """The fields that expire up to this time are left to ``backlog``."""
+    """
+    The scan has passed the fields that expire up to this time.  Those that remain are
+    left to ``backlog``.
+    """
     backlog: Iterator[_Slice] = Factory(lambda: iter(()))
-    """A pass over what was due earlier: it came late, could not be written, or has
-    tombstones.  Much of that may wait for an absent member, so it must not delay the
-    fields that expire now."""
+    """
+    A pass over the entries that were due earlier: they arrived late, could not be
+    written, or have tombstones.  Many of them may wait for an absent member, so they
+    must not delay the fields that expire now.
+    """
     large: dict[Dot, bytes] = Factory(dict)
-    """The ``History.due`` of the values in pieces, which the index lacks."""
+    """
+    The ``History.due`` of each value that is so large that it is stored in pieces.  The
+    index does not know when such a value is due.
+    """
     large_until_us: int = 0
     """The values in pieces that were due up to this time are written, or queued."""
     large_queue: dict[Dot, DueVersion] = Factory(dict)
@@ -86,7 +115,9 @@ class ActiveExpiry:
         self._written = 0
 
     def beat(self) -> None:
-        """Write what is due; call this in every round of gossip."""
+        """
+        At the primary, write the hashes that are due; call this in every gossip round.
+        """
         self._start(self._ordinary)
         if self._replica.majority_writes:
             self._start(self._voted)
@@ -116,7 +147,10 @@ class ActiveExpiry:
             scan.is_running = False
 
     async def _round(self, scan: _Scan) -> bool:
-        """Write all that has become due, and a slice of the backlog; go on if True."""
+        """
+        Write the hashes that have become due, and a slice of the backlog.  Return
+        whether that slice has changed anything, so that another round is worthwhile.
+        """
         since_us, now_us = scan.until_us, self._now_us()
         scan.until_us = now_us
         for has_expired in (False, True) if 0 < since_us < now_us else ():

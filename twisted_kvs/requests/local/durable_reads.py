@@ -70,7 +70,8 @@ class DurableReads:
         while request.operation is Operation.QUERY:
             try:
                 replied = self._queries.query(request, DURABLE)
-                # A barrier asks only whether the primary has the payload.
+                # A barrier, an empty read, asks only whether the primary has the writes
+                # of the payload, so it needs no other mark of staleness.
                 is_barrier = self._standing.serves and request.is_barrier
                 return replied if is_barrier else self._standing.mark_if_stale(replied)
             except RunLater:

@@ -1,8 +1,14 @@
 """
-Decides how Redis commands run in a cluster with several primaries: which keys go to the
-cluster's primary instead of the site's primary, and which counters generate ids that
-are unique across nodes.  Also records, for each list, which elements this node's
-clients have last read.
+Applies the operator's key patterns, which say how Redis commands run in a cluster with
+several primaries.
+
+* The commands of ordered keys (``KVS_ORDERED_KEYS``) go to the cluster's primary
+  instead of the site's primary.
+* Those of majority keys (``KVS_MAJORITY_KEYS``) also need the votes of a majority.
+* The counters in ``KVS_ID_KEYS`` generate ids that are unique across nodes.
+
+The module also records, for each list, which elements this node's clients have last
+read, so that ``LTRIM`` can spare the elements that they have not seen.
 
 Rules: R28, lost writes; R48, ordered keys and ids; R49, late elements;
 R53, majority keys.

@@ -17,6 +17,11 @@ A connection is never refused for a call of its own.  As in Redis, both calls of
 pipeline run.  A node's retry of a forwarded request waits, and gets the result of the
 first try.
 
+Each long step, a command or transaction that runs in slices, gets a ``ScriptTimer``
+from ``timing``.  All other steps are checked through ``checker``.  The test is
+``test_client_that_has_timed_out`` in ``tests/resp/test_slow_scripts.py``.  All cases:
+``docs/internals/protocol/long-steps.md``.
+
 Rules: R22, repeated requests; R52, long steps.
 """
 
@@ -127,7 +132,7 @@ class SlowScripts:
         self._ended: LruCache[_Call, tuple[float, str]] = LruCache(
             _ENDED_BYTES_MAX, size=lambda call, _: _ENDED_BYTES + len(call.script)
         )
-        """When each slow call last ended, and who had made it."""
+        """When each slow call last ended, and which client connection had made it."""
         self._last_ended_at = self._logged_at = -math.inf
         self._refused_count = 0
 
@@ -257,7 +262,7 @@ class ScriptTimer:
     def begin_command(self, command: StepCommand) -> None:
         """Note that a command of the step begins; raise ``ScriptBusy`` if it cannot."""
         if self.is_lone and self.runs:
-            return  # The step has begun again, and its time goes on.
+            return  # The step has restarted; its script keeps its first start time.
         self._stop_current()
         if command[0] in SCRIPT_COMMANDS:
             self._equal_runs(call := _Call.of(command))

@@ -1,4 +1,7 @@
-"""Build the parts of a ``StepContext`` that last as long as their node."""
+"""
+Builds the parts of a ``StepContext`` that last as long as their node: the readers
+through which Redis commands see the store.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +57,8 @@ def durable_state(replica: Replica) -> StateReader:
     antichains = replica.antichains
     return StateReader(
         siblings=antichains.durable,
-        outline=antichains.durable,  # A read replaces nothing.
+        # Only a write that replaces a value may leave that value unread.
+        outline=antichains.durable,
         listed=partial(_listed, replica, applied=False),
         search=antichains.search,
         prepare=antichains.prepare,

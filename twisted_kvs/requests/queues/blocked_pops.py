@@ -1,5 +1,31 @@
 """
-Carries the outcomes of blocked commands from the primary to their clients.
+Lets the workers of all nodes wait in one queue, and brings each its job from the
+primary.
+
+Eight workers send ``BLPOP q 0``, one after the other, to four different nodes.  Then a
+client pushes eight jobs.  As in Redis, the worker that has waited longest must get the
+first job, and an ``LLEN q`` right after the push must return 0.
+
+Suppose that the primary only told the nodes of the push, and each worker tried again.
+The fastest node would get the first job, and any ``LPOP`` could overtake all workers.
+Each job would also cost a second commit and two more messages.
+
+So the primary keeps the blocked commands of all nodes in its memory (``WaitingRoom``),
+and pops for them in the same batch as the push.  This module then sends each outcome,
+the packed reply, to the worker's node, where ``blocked.py`` finds the worker by its
+``Ticket``.  It sends nothing until the push is acknowledged, and drops the outcomes if
+the push fails.  An outcome that does not arrive is kept: the worker's node resends its
+command about once a second, and so fetches it.  If no worker takes the job,
+``redelivery.py`` puts it back.
+
+``StepWrites.add`` calls ``take_served`` after commands that have unblocked a worker.
+``committed`` is called after each commit, because a push may also arrive from another
+replica.  ``Node`` calls ``beat`` in each round of gossip.  After a failover, it has
+this node's workers queue at the new primary, which orders them by their time of
+waiting.
+
+The tests are ``test_order`` and ``test_a_failover`` in ``tests/resp/test_queues.py``.
+All cases: ``docs/internals/protocol/queues.md``.
 
 Rule: R44, blocked clients.
 """
@@ -46,9 +72,11 @@ class BlockedPopServer:
     _majority: MajorityKeys
     _blocked: BlockedClients
     _serve: Callable[[str, bool], Awaitable[object]]
-    """Makes a write request in which only blocked commands run.  Its arguments are the
-    site whose primary runs them, and whether they need the votes of a majority.
-    It calls ``NodeSteps.run``, which is made later: the write path uses this part."""
+    """
+    Makes a write request in which only blocked commands run.  Its arguments are the
+    site whose primary runs them, and whether they need the votes of a majority.  It is
+    a callback because ``NodeSteps``, which it calls, depends on this object.
+    """
 
     def __attrs_post_init__(self) -> None:
         self.room = WaitingRoom(self._runtime.now, self._ask_majority)

@@ -1,6 +1,32 @@
 """
-The client's node confirms the pops whose replies it has sent, by removing their
-receipts, the stored records of the pops.  The primary undoes all other pops.
+Keeps a job that a worker has received from being put back and run a second time.
+
+Each pop leaves a receipt, a stored record of the popped elements.  The primary undoes a
+pop whose receipt stays, so that no job is lost with its reply (``redelivery.py``).  So
+the worker's node must confirm the pop: it removes the receipt once it has sent the
+reply.  It collects confirmations for 0.1 s, so that many share a commit.
+
+That alone is not enough, because a confirmation can be slow.  Suppose that the primary
+went by a timeout::
+
+    worker at node 3    LPOP q    gets "a"
+    node 3              needs 4 s to confirm the pop
+    primary             finds the receipt after 1 s, and puts "a" back: it runs twice
+
+A longer timeout would delay each job that is really lost, and could still be too short.
+So the primary first asks node 3 (``AskReceipts``), and ``answer`` names the receipts
+that the primary must leave alone.  The queue then stays empty.  A pop is protected
+
+* from ``begin`` to ``end``, while its request is open.  The node does not know the
+  receipt yet, so it claims all receipts that are younger than its oldest open request;
+* from ``hold`` on, while the reply is being sent.  If that fails, the pop is undone;
+* from ``confirm`` on, until the receipt is removed.
+
+``StepRunner`` calls ``begin``, ``end`` and ``hold`` for each command that may pop.
+``Node`` calls ``finish`` before an orderly stop.
+
+The test is ``test_a_late_confirmation`` in ``tests/resp/test_queues.py``.  All cases:
+``docs/internals/protocol/queues.md``.
 
 Rule: R43, pops.
 """
@@ -58,10 +84,14 @@ class Confirmations:
         self._open_requests: dict[int, float] = {}
         """The start times of the unanswered requests that may pop."""
         self._numbers = count()
+        # The receipts of each reply that is being sent.
         self._receipts_in_transit: dict[int, list[str]] = {}
+        # The receipts whose replies were sent, and which are not removed yet.
         self._to_remove: dict[str, None] = {}
         self._orphans = LruCache[str, bool](ORPHANS_MAX, size=lambda *_: 1)
         """Receipts of answered pops that only a failed primary may have."""
+        # Covers the pops to confirm.  The removal of a receipt comes after it, and so
+        # also replaces a receipt that reaches the replica later.
         self.past = EMPTY_PAYLOAD
         self._timer = Timer(self._runtime.clock)
         self._lock = DeferredLock()
@@ -101,7 +131,10 @@ class Confirmations:
         self._flush_soon()
 
     def come_after(self, settled: VersionVector) -> None:
-        """Let the next confirmations come after writes that may include their pops."""
+        """
+        Add writes that have become durable to ``past``.  The primary may have answered
+        a pop before its commit, so the pop's own payload may not cover its receipt.
+        """
         if self._to_remove or self._receipts_in_transit:
             self.past = Payload(join(self.past.vector, settled), self.past.lamport)
 

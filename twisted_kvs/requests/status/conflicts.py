@@ -184,7 +184,7 @@ class Conflicts:
                 self._added.append(conflict)
                 self._added_bytes += conflict.size
         except ValueDamaged:
-            return  # Reads report that, and other replicas have the value.
+            return  # Reads report the damage, and other replicas have the value.
         except Exception:
             # Only log the error, and let the commit succeed: every replica would fail
             # on the same value.
@@ -196,7 +196,10 @@ class Conflicts:
             self._merge_added()
 
     def _scan(self, done: VersionVector, upto: VersionVector) -> _Work:
-        """Examine the keys of a delta in parts, which has bypassed memory."""
+        """
+        Examine the keys of a large delta.  It was stored in parts, so its commit does
+        not name them.
+        """
         antichains, storage = self._replica.antichains, self._storage
         at: Cursor | None = START
         while at is not None:
@@ -224,7 +227,10 @@ class Conflicts:
             yield from self._walk(key, "")
 
     def _walk(self, key: str, under: str) -> _Work:
-        """Examine the leaves below a path: one side may have split the page there."""
+        """
+        Examine the leaf pages of a large collection below a path in its tree.  One side
+        of the conflict may have split the page at that path.
+        """
         antichains, path = self._replica.antichains, under
         while (shown := winner(antichains.durable(key))) and is_paged(shown.value):
             if (head := State.of(shown.value)).kind not in ITEMS:
@@ -236,7 +242,9 @@ class Conflicts:
                 return
 
     def _origin(self, siblings: Antichain, entry: bytes) -> str:
-        """Return the node that made an entry of a cell; empty if it is unknown."""
+        """
+        Return the node that wrote an item of a CRDT, by its entry; empty if unknown.
+        """
         if (process := process_of(entry[STAMP_BYTES:])) not in self._origins:
             for actor in self._replica.applied_vv:
                 self._origins[process_of(writer_of(actor))] = actor_name(actor)

@@ -20,6 +20,9 @@ Invariants, which keep a cluster available:
   partition has a node that is ready.
 * The node answers requests meanwhile.
 
+``Node.why_not_ready`` calls ``check``.  The rolling update is ``test_three_replicas``
+in ``tests/protocol/test_new_addresses.py``.
+
 Rule: R15, roles.
 """
 

@@ -33,7 +33,10 @@ SAMPLES_MAX = 61
 """The growth of the store is averaged over the last hour, so that a burst has little
 effect."""
 SAMPLES_MIN = 6
-"""In its first five minutes a store grows by its write-ahead log, which is no trend."""
+"""
+A store's growth in its first five minutes is ignored: it is that of the write-ahead
+log.
+"""
 AT_CAP_FRACTION = 0.95
 """From this fraction of the cap on, the data is at its cap; eviction leaves
 headroom."""
@@ -110,7 +113,7 @@ class OutageTrends:
         """
         samples = list(self._samples)
         if samples and samples[-1].is_at_cap:
-            # The growth up to the cap does not go on.
+            # The data stops growing at the cap, so earlier samples predict nothing.
             samples = list(dropwhile(lambda one: not one.is_at_cap, samples))
         if len(samples) < SAMPLES_MIN or self._storage.disk_space() is None:
             return 0.0

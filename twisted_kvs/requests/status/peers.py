@@ -44,7 +44,10 @@ class Peers:
         """Tell peers where this node takes Redis clients."""
 
     async def probe(self, peer: Name, limit_s: float) -> bool:
-        """Return whether a peer answers a probe in time; False at once if too far."""
+        """
+        Return whether a peer answers a probe in time; False at once if it is too far
+        away.
+        """
         is_near = self._members.sites.delay_s(peer) < limit_s
         return is_near and await self._probes.answers(peer, limit_s)
 

@@ -1,8 +1,9 @@
 """
 Waits until the primary of this site has writes that were made at another site.
 
-A barrier is a query without steps: it reads nothing, and is answered when the replica
-has the writes of its payload.
+A barrier is a read without commands.  The primary answers it when it has the writes of
+the barrier's causal payload, and adds all its own writes to that payload.
+``step_requests.py`` shows what goes wrong without barriers.
 
 Rule: R39, sites.
 """

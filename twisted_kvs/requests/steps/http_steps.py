@@ -1,5 +1,5 @@
 """
-Runs the step of an HTTP request, such as a push to a list.
+Runs the step of an HTTP request: a Redis command, such as a push to a list.
 
 Rules: R39, sites; R43, pops.
 """
@@ -87,7 +87,8 @@ class HttpSteps:
         checked = {write.key for write in conditions}
         others = [key for key in dict.fromkeys(plan.keys) if key not in checked]
         ordered = plan.needs is not StepKind.READS
-        # The conditions of HTTP clients are exclusive in the whole cluster.
+        # Conditions go to the cluster's primary, so that only one client of all sites
+        # can win.
         is_local = ordered and not conditions and plan.needs is not StepKind.DECISION
         is_local = is_local and not self._site_rules.is_ordered(plan)
         site = self._sites.own if is_local else WHOLE_CLUSTER

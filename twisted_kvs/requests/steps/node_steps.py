@@ -1,5 +1,6 @@
 """
-Runs the steps that a node makes itself, such as the one that undoes a pop.
+Runs the commands that a node issues itself: to undo a pop, to serve blocked clients, to
+renew a key, or to drop expired fields.
 
 Rule: R45, eviction.
 """

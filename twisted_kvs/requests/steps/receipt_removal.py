@@ -1,5 +1,6 @@
 """
-Makes the write that confirms pops: it removes their receipts.
+Makes the write that confirms pops: it removes their receipts, the stored records from
+which the primary would undo them.  ``queues/confirmations.py`` decides when.
 
 Rule: R43, pops.
 """

@@ -1,5 +1,6 @@
 """
-Predicts where steps will run, so that a node can decide which of them share a request.
+Predicts where steps (Redis commands or transactions) will run, so that a node can
+decide which of them share a request.
 
 Rules: R30, one order for Redis clients; R59, shared requests.
 """
@@ -49,8 +50,9 @@ class StepRoutes:
         """
         Return the routing for steps that a replica has sent back without running them.
 
-        Their waits count once: the replica has just pulled from the members, and the
-        wait for a primary shortens the next request.
+        The client must not wait twice for the same thing.  So the next request asks for
+        no pull from the members, which the replica has just made, and its time limit is
+        shorter by the time spent waiting for a primary.
 
         :param began: when the earlier request began.
         """

@@ -1,5 +1,14 @@
 """
-Runs the steps of a client, and sends those again that a replica has sent back.
+Runs the steps (commands or transactions) of a client, and sends those again that a
+replica has sent back without running them.
+
+A replica sends a step back with one of four outcomes:
+
+* ``NOT_READY``: a key is locked, or a large value is being indexed.  The step is sent
+  again after a pause.
+* ``ALONE``: the step is too long for a shared request, and gets one of its own.
+* ``MAJORITY``: the step has met a majority key, and is sent again with votes.
+* ``LEAVE_SITE``: only the cluster's primary may run the step, as for a pop.
 
 The steps of all clients, Redis or HTTP, go through ``StepRunner.run``, so that
 ``Confirmations`` knows of each pop that a client gets.
@@ -76,9 +85,7 @@ class StepRunner:
         Run a client's steps in their order, at least the first one, and return the
         outcomes of those that have run.
 
-        A step that meets an element to pop at another replica is sent again, to the
-        cluster's primary.  A step that is not ready is sent again after a pause,
-        and a long step is sent again alone.  None of these steps has run;
+        A step that is sent back has not run, so it is safe to send it again.
         ``StepResender`` handles the steps that may have run.
 
         :param since: when the first try was not ready.
@@ -105,6 +112,8 @@ class StepRunner:
         began: float,
     ) -> list[Reply] | Deferred[list[Reply]]:
         """
+        Return the outcomes, or send the first step again if it was sent back.
+
         :param since: when the first try was not ready; None if this is the first.
         :param began: when this try began.
         """
@@ -155,7 +164,10 @@ class StepRunner:
         *,
         may_repeat: bool,
     ) -> Deferred[list[Reply]]:
-        """Run steps that may pop; a lone pop without an answer gets a new request."""
+        """
+        Run steps that may pop, and keep the primary from undoing their pops meanwhile.
+        A single pop command that gets no answer is sent once more, as a new request.
+        """
 
         def answered(
             outcomes: list[Reply] | Failure,

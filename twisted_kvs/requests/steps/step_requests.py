@@ -1,8 +1,29 @@
 """
-Makes a request of steps for Redis clients or for this node itself.
+Sends steps (Redis commands or transactions) to their primary, and keeps them in order
+with the other commands of their site.
 
-Steps for the cluster's primary leave this site.  Their request first collects the
-writes of this site, and brings their own writes back before it ends.
+Each site has its own primary, but some commands go to the primary of the whole cluster.
+With ``KVS_REDIS_LOCAL``, those with a condition do.  Here the cluster's primary is at
+site A, 250 ms away, and all clients are at site B, where ``k`` has a value::
+
+    DEL k             runs at B; the delete is still on its way to A
+    SET k back XX     runs at A, which still has k: OK, and the deleted key is back
+
+The other direction fails, too::
+
+    SET k new NX      runs at A: OK
+    GET k             runs at B, before the write has arrived: nil
+
+The causal payload of the sending node is not enough, because the other command may come
+through another node of site B.  So a request that leaves its site passes two barriers,
+which are empty reads at B's primary (``barriers.py``).  The first adds all writes of B
+to the payload, so A waits for the ``DEL``, and the ``SET XX`` returns nil.  The second
+holds the reply back until B has the new write, so the ``GET`` returns ``new``.  A
+request for the site's own primary passes no barrier.
+
+``SessionSteps`` calls ``request`` for the commands of Redis clients, and ``NodeSteps``
+for the node's own.  The test is ``test_a_condition_sees_its_site`` in
+``tests/resp/test_sites.py``.  All cases: ``docs/internals/protocol/sites.md``.
 
 Rule: R39, sites.
 """
@@ -120,6 +141,7 @@ class StepRequests:
 
 
 def _named_keys(plans: Sequence[StepPlan]) -> Sequence[str]:
+    """Return the keys to name in the request for some steps."""
     names, has_more = list[str](), False
     for plan in plans:
         if is_named := plan.names_keys():

@@ -125,7 +125,7 @@ class BatchWriter:
         for one in batch.accepted:
             requests.append(one.request)
             # Do not push before the commit if the batch has generated ids or uses
-            # majority keys: both depend on this node's own disk.
+            # majority keys: both rely on this node's own disk having the write.
             has_ids = one.makes_ids or one.makes_entry_ids
             if has_ids or one.request.options.placement.majority:
                 speculative = 0

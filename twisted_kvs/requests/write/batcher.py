@@ -1,6 +1,6 @@
 """
-Collects the writes of accepted requests in the open batch, and has that batch minted
-when the next request cannot join it.
+Collects the writes of accepted requests in the open batch, and has the versions of that
+batch created (minted) when the next request cannot join it.
 
 Rules: R3, write; R21, batches; R45, eviction.
 """

@@ -2,9 +2,30 @@
 Keeps deleted values from coming back: decides which deletes need a tombstone, and which
 values may be written again with a new TTL.
 
-A delete of a key without a value usually writes nothing.  But say that this node has
-evicted the key, while another node has renewed it.  Without a tombstone, the value
-would return after the client's ``DEL``.
+A delete of a key without a value usually writes nothing.  But the key may still have a
+value elsewhere.  Here node 2 is cut off, and all nodes had ``key = first``::
+
+    node 2    EXPIRE key 1000    writes the value again, with the new TTL (a renewal)
+    node 0    evicts the key; an eviction loses against a renewal
+    node 0    DEL key            0: it finds no value, and writes nothing
+    the partition heals
+    GET key   "first": the deleted value is back
+
+A tombstone for every delete would prevent that.  But then each ``DEL`` of a missing key
+would cost a commit, and would abort the transaction of a client that watches the key.
+
+So such a delete writes a tombstone only if another node may still show a value: this
+node may have evicted the key, the value or some of its fields have expired here, or
+this node lacks writes that the client has seen.  In the example, ``DEL`` still returns
+0, and ``GET`` returns nil.
+
+``PlainWrites`` calls ``needs_tombstone`` for the deletes of HTTP clients.
+``StepWrites`` and ``LongCommands`` call ``values_of`` after Redis commands have run.
+Commands such as ``EXPIRE`` ask ``may_renew``.
+
+The tests are ``test_delete_after_eviction`` and ``test_second_delete`` in
+``tests/eviction/test_replicas.py``.  All cases:
+``docs/internals/protocol/eviction.md``.
 
 Rules: R9, delete; R27, expiry; R31, renewals; R45, eviction; R63, TTLs of fields.
 """
@@ -78,19 +99,20 @@ class Deletes:
         return [
             (key, *edit.held) if edit.held else (key, None, 0)
             for key, edit in paced(edits.items(), pause)
-            # As in ``needs_tombstone``; the answer waits for a delete under way.
+            # Skip the same deletes as ``needs_tombstone``.  If an earlier delete of the
+            # key is not durable yet, the answer waits for it.
             if edit.changes or must_delete(edit, siblings(key))
         ]
 
     def may_renew(self, request: KeyRequest, version: Version) -> bool:
         """
         Whether this node may write a value again with a new TTL, without the risk of
-        reviving a value whose delete was compacted.
+        reviving a value whose tombstone compaction has already removed.
 
-        That is safe if this node serves, or has made the value and no peer is known to
-        have it.  One of the first K members always pulls, so compaction waits until it
-        has the delete.  Any other node may have kept a value without hearing of its
-        delete.
+        That is safe if this node has caught up, or is one of the first K members.
+        These always pull, so compaction waits until they have the delete.  Any other
+        node may have kept a value without hearing of its delete.  It may renew only a
+        value that it has made itself, and that no peer is known to have.
 
         :raises Removed: if this node was removed while its client's request was routed.
         """

@@ -1,8 +1,9 @@
 """
-Asks the primary how much room the writes of links have left, and what shops keep.
+Asks the primary how many more bytes a link to another cluster may write, and how many
+bytes each shop keeps at head office.
 
-A question travels as a write request that writes nothing.  At the primary,
-``link_writes.py`` answers it.
+Only the primary has these counts.  A question travels to it as a write request that
+writes nothing, and ``link_writes.py`` answers it there.
 
 Rule: R45, eviction.
 """

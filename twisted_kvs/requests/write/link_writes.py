@@ -1,6 +1,8 @@
 """
-Keeps the writes of links within their room and their quota, and answers the questions
-of links about both.  ``link_questions.py`` asks these questions.
+Keeps the writes that arrive over a link from another cluster within two limits: the
+room below the cap (``eviction/room.py``), and the quota of the shop
+(``eviction/quotas.py``).  It also answers the questions about both that
+``link_questions.py`` asks.
 
 Rule: R45, eviction.
 """

@@ -1,5 +1,6 @@
 """
-Creates the versions of a long step's writes in slices, and applies them in one turn.
+Creates the versions of a long step's writes in slices, and applies them in one turn, so
+that no client sees only some of them.  ``local/long_steps.py`` explains long steps.
 
 Rules: R44, blocked clients; R49, late elements; R52, long steps.
 """
@@ -73,7 +74,8 @@ class LongBatches:
                 if values:
                     batch.accepted, batch.values = [accepted], values
                     self._batch_writer.apply_long(batch, versions)
-                    self._pop_server.wake_all()  # Blocked clients come first.
+                    # Wake blocked clients now, so that no other pop overtakes them.
+                    self._pop_server.wake_all()
                 return bool(values)
 
             answer = self._executor.execute_as(request, add)
@@ -84,8 +86,8 @@ class LongBatches:
         # Catch a failure now, or it would be unhandled if the node ended during the
         # wait.
         outcome = DeferredList([answer], consumeErrors=True)
-        # Keep the step running until its writes are on disk: a running step holds back
-        # what this node reports for compaction.
+        # Keep the step running until its writes are on disk.  While it runs, this node
+        # holds compaction back, which could drop a concurrent delete of their keys.
         await self._committer.drained()
         answer = outcome.addCallback(lambda results: results[0][1])
         return self._staged_copies.wait(answer, batch) if is_staged else answer

@@ -1,6 +1,6 @@
 """
-Runs the commands of a long step that may write, and ends or restarts the step when this
-node may no longer write for it.
+Runs the commands of a long step (``local/long_steps.py``) that may write.  It ends or
+restarts the step when this node may no longer write for it, as after a failover.
 
 Rules: R22, repeated requests; R43, pops; R48, ordered keys and ids; R52, long steps.
 """
@@ -43,7 +43,9 @@ class LongEdits(Struct, frozen=True, kw_only=True):
     batch: OpenBatch
     context: StepContext
     writer: Writer
-    """The actor of the step's worker."""
+    """
+    The actor (writer id) of the step's worker, under which the versions are created.
+    """
     editor: CrdtEditor
     replies: list[bytes]
     values: list[NewValue]

@@ -1,5 +1,6 @@
 """
 Measures by how many bytes a mirror's batch would grow the data that counts for the cap.
+A mirror copies keys from another cluster, and ``LinkWrites`` limits its growth.
 
 The length of a write does not tell that.  A hash of 900 short fields has 13 kB in a
 request, and 29 kB in the store.  Compared with the stored value, it could double before
@@ -48,7 +49,8 @@ class MirrorGrowth:
         values = [one for one in accepted.values if not is_record(head_of(one[0]))]
         growth = sum([self._of_value(one, batch) for one in values])
         written, rows_left = {key for key, _, _ in values}, ROWS_MAX
-        # A value that is replaced as a whole frees its rows, although they go later.
+        # A large value that is replaced as a whole frees the rows with its elements.
+        # Count them as freed now, although they are removed later.
         for write in [w for w in accepted.request.writes if w.key in written]:
             siblings = self._replica.antichains.outline(write.key)
             shown = visible(siblings, wall_us=batch.wall_us)
@@ -71,7 +73,8 @@ class MirrorGrowth:
                 replica.editor.replacing(siblings, value, expires, wall_us)[0] or b""
             )
         growth = value_bytes(key, len(value)) - old_bytes
-        # The history of a CRDT grows with each new writer, which must not stop a price.
+        # The history of a CRDT grows with each new writer.  Do not count that, or a
+        # full cluster would refuse an update that is no larger than the old value.
         old = visible(siblings, wall_us=wall_us)
         is_history = growth > 0 and old and _has_no_more(value, old.value)
         return 0 if is_history else growth

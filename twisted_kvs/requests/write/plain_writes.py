@@ -65,7 +65,7 @@ class PlainWrites:
                 error := self._linked_keys.refusal(write.key)
             ):
                 # A proxy knows no links, and may have sent the SETs of several clients.
-                # So refuse these as for a locked key.
+                # Refuse them as for a locked key, so that it resends them as steps.
                 is_shared = request.is_forwarded and request.is_plain_set
                 return KeyLocked(str(error)) if is_shared else error
         return None
@@ -89,7 +89,8 @@ class PlainWrites:
         """Add the writes of a request to a batch; return whether it has any."""
         request, values = accepted.request, accepted.values
         batch = self._batcher.open_batch or self._batcher.begin(request)
-        # Large HTTP requests wait, too, but are outside the order of Redis clients.
+        # Only Redis commands and writes that need the primary respect the locks of long
+        # steps.  A large HTTP request also has ``waits`` set, but is neither.
         if self._long_steps.running and (
             request.needs_primary or (request.waits and not request.transfer_s)
         ):

@@ -6,6 +6,10 @@ message a second time after the lock was released.  If this node ran the duplica
 client would hold a lock that it was refused.  So this node knows the ids of executed
 requests, and also remembers the outcomes of forwarded requests that wrote nothing.
 
+``WriteExecutor`` calls ``earlier_outcome`` before it executes a request with an id, and
+``remember`` if the request has written nothing.  ``test_commands`` in
+``tests/requests/write/test_copies.py`` plays such a case with ``SET k copy XX``.
+
 Rule: R22, repeated requests.
 """
 

@@ -1,6 +1,15 @@
 """
-Gets a staged batch to another replica before its long step is answered.  No push
-carries such a batch, so the replicas have to pull it.
+Keeps the acknowledged writes of a very large command from being lost with the primary.
+
+A transaction with an ``MSET`` of thousands of keys is staged: stored in parts, and
+invisible until all are stored.  The node pushes no such batch to its peers.  If it
+answered right after its commit and then lost its disk, no replica would have the keys.
+
+So the node starts gossip with all caught-up replicas at once, and these pull the batch.
+The answer waits until a near replica has it, for a time that grows with its size.
+
+``LongBatches.store`` calls ``wait``.  The test is ``test_reply_waits_for_a_copy`` in
+``tests/resp/test_long_steps.py``.
 
 Rules: R3, write; R52, long steps.
 """

@@ -1,6 +1,6 @@
 """
-Builds the context in which the steps of a write request run: the state that they see,
-and what they may do at this node.
+Builds the context in which the steps (Redis commands or transactions) of a write
+request run: the state that they see, and what they may do at this node.
 
 Rules: R43, pops; R48, ordered keys and ids; R52, long steps; R57, steps.
 """

@@ -1,6 +1,7 @@
 """
-Runs the steps of a write request within one turn, and batches their writes.
-``long_writes.py`` takes a step that needs more time.
+Runs the steps (Redis commands or transactions) of a write request within one turn of
+the reactor, and batches their writes.  ``long_writes.py`` takes a step that needs more
+time.
 
 Rules: R44, blocked clients; R48, ordered keys and ids; R49, late elements; R57, steps.
 """
