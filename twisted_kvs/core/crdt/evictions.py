@@ -1,5 +1,5 @@
 """
-What a key remembers of its evicted CRDTs, until every member has the eviction (R45).
+What a key remembers of its evicted CRDTs, until every member has the eviction.
 
 An eviction is written as an empty CRDT whose history has seen no write.  So it removes
 no item from a concurrent version.  But it carries a deferred delete

@@ -1,5 +1,5 @@
 """
-HyperLogLogs, which estimate how many different elements they were given (R32).
+HyperLogLogs, which estimate how many different elements they were given.
 
 A HyperLogLog is a binary value in the format of Redis, with the same hash function.  So
 it can be copied from and to a Redis, and both give the same estimate.  In memory it is

@@ -1,5 +1,5 @@
 """
-How a collection is divided into pages (R47).
+How a collection is divided into pages.
 
 A *page* is a CRDT state for the names whose hash begins with the page's path in a trie,
 a number in base 4.  The empty path stands for all names.

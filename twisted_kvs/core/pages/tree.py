@@ -1,10 +1,10 @@
 """
-Reads the pages of one collection (R47).
+Reads the pages of one collection.
 
 The head is the record under the collection's own key.  It names one or more trees of
 pages, and may hold a root page.
 
-Invariant: the value of an item is the join (R32) of the root and of all pages on the
+Invariant: the value of an item is the join of the root and of all pages on the
 item's path, in all trees of the head.  Pages of different depths may overlap, so a
 split needs no agreement.  A leaf is a path below which there is no page.
 
@@ -112,7 +112,7 @@ class PageTree:
             values = [v for one in self._prefixes for v in self._values(one + path)]
             if DAMAGED in values:
                 raise ValueDamaged("a value is damaged on the disk of this node")
-            # The join of three TTLs of a field depends on their order (R63), and nodes
+            # The join of three TTLs of a field depends on their order, and nodes
             # receive siblings in any order.
             values.sort()
             pages = self._pages[path] = [State.of(value[1:]) for value in values]
@@ -132,7 +132,7 @@ class PageTree:
     def page_of(self, name: bytes) -> State:
         """Return a page that shows the present state of a name."""
         full, depth = self._path(name), self.paging.depth
-        # Also look deeper: a head that returns after a forgotten eviction (R46) has
+        # Also look deeper: a head that returns after a forgotten eviction has
         # missed some splits.
         depths = chain(range(depth, -1, -1), range(depth + 1, len(full) + 1))
         path = next(filter(self.at, (full[:n] for n in depths)), "")

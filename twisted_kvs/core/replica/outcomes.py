@@ -28,29 +28,29 @@ class Frontier(msgspec.Struct, frozen=True, gc=False):
     """A snapshot of a replica's version vectors and Lamport counter."""
 
     vv: VersionVector
-    """The writes that are stored here, or were and have been replaced (R6)."""
+    """The writes that are stored here, or were and have been replaced."""
     clock: VersionVector
-    """All writes that this node has received or heard of, also missing ones (R3)."""
+    """All writes that this node has received or heard of, also missing ones."""
     lamport: int
-    """The node's Lamport counter, as in causal payloads (R18)."""
+    """The node's Lamport counter, as in causal payloads."""
     floor: VersionVector = {}
-    """The vector below which pasts and seals were dropped (R10, R11).  A peer that does
+    """The vector below which pasts and seals were dropped.  A peer that does
     not cover it may have missed deletes, and needs a full join."""
     retired: Retired = NO_RETIRED
-    """The retired actors, which markers abbreviate in messages and payloads (R20)."""
+    """The retired actors, which markers abbreviate in messages and payloads."""
     dropped: VersionVector = {}
     """The writes that this node made, and dropped on becoming a proxy, after all
-    replicas had them (R15)."""
+    replicas had them."""
     horizon: VersionVector = {}
     """The vector above which the change feed knows every delete.  A reader whose
-    checkpoint does not cover it must start over (R26)."""
+    checkpoint does not cover it must start over."""
     cuts: VersionVector = {}
     """For each actor with lost writes, the last counter before them.  ``vv`` also
-    covers the writes above these cuts, which were given up (R28)."""
+    covers the writes above these cuts, which were given up."""
 
     @classmethod
     def of(cls, state: ReplicaState, retired: Retired) -> Frontier:
-        """Return the vectors of a state record, with their markers expanded (R20)."""
+        """Return the vectors of a state record, with their markers expanded."""
         return cls(
             vv := retired.layered(state.vv),
             join(retired.unpack(state.clock), vv),
@@ -72,7 +72,7 @@ class Frontier(msgspec.Struct, frozen=True, gc=False):
 
     def expand(self, payload: Payload) -> Payload:
         """
-        Return a causal payload with its marker expanded (R20).
+        Return a causal payload with its marker expanded.
 
         A marker that this node does not know stays.  Reads then wait for it as for a
         missing write; a write does not come after such a payload.
@@ -100,7 +100,7 @@ class Compacted(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     changed: int
     """The number of keys at which a past was dropped, or a seal dropped or written."""
     seals: int
-    """The number of seals written; ordinary writes, to be pushed to peers (R9)."""
+    """The number of seals written; ordinary writes, to be pushed to peers."""
 
 
 class PushResult(msgspec.Struct, frozen=True, gc=False, kw_only=True):
@@ -109,7 +109,7 @@ class PushResult(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     commit: int
     """The number of the commit that must be durable before the push is acknowledged."""
     gap: bool
-    """Whether writes are missing before a pushed one: pull from the sender (R8)."""
+    """Whether writes are missing before a pushed one: pull from the sender."""
     taken: int
     """The number of pushed versions that were new to this node."""
 
@@ -118,7 +118,7 @@ class PushResult(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 class Stage:
     """
     The progress of a multi-part delta that is being received.  Its versions are stored,
-    but invisible until the last part has arrived (R7).
+    but invisible until the last part has arrived.
     """
 
     number: int
@@ -132,7 +132,7 @@ class Stage:
     """The sender's floor.  The receiver gets no pasts or tombstones below it, so it
     raises its own floor when the stage becomes visible."""
     fence: Fence | None = None
-    """For a full join: which local versions the sender has removed (R10)."""
+    """For a full join: which local versions the sender has removed."""
     versions: int = 0
     bulk_seals: list[Version] = field(default_factory=list)
     executed: list[Executed] = field(default_factory=list)
@@ -148,4 +148,4 @@ class Stage:
     folded: bool = False
     """``Delta.folded`` of the sender's snapshot from which the first live dots came."""
     cuts: VersionVector = field(default_factory=dict)
-    """The sender's cuts; the stage is applied only if this node has the same (R28)."""
+    """The sender's cuts; the stage is applied only if this node has the same."""

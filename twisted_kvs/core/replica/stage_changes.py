@@ -1,6 +1,6 @@
 """
 What a commit does with a multi-part anti-entropy delta: store one part invisibly, or
-make all parts visible.  The stored parts of one delta are a *stage* (R7).
+make all parts visible.  The stored parts of one delta are a *stage*.
 
 Rules: R7, a pull is one atomic delta; R10, floor and full join.
 """
@@ -24,14 +24,14 @@ class StagePart:
     versions: tuple[Version, ...]
     live: LiveDots = field(default_factory=dict)
     """In a full join: more dots that are live at the sender.  They are stored so that
-    the receiver can remove the others, also after a restart (R10)."""
+    the receiver can remove the others, also after a restart."""
     relists: bool = False
     """Whether the stored live dots are deleted: a resumed full join lists them anew."""
 
 
 @dataclass(frozen=True, slots=True)
 class RevealStage:
-    """Makes a complete stage visible, in the transaction that advances VV (R7)."""
+    """Makes a complete stage visible, in the transaction that advances VV."""
 
     stage: int
     covered: WireVector
@@ -39,5 +39,5 @@ class RevealStage:
     applied or overwritten while the delta was in transit."""
     fence: Fence | None = None
     """For a full join: decides which local versions to remove.  They become invisible
-    now, and are removed while the stage is merged into the ordinary versions (R10).
+    now, and are removed while the stage is merged into the ordinary versions.
     The live dots were stored with the parts."""

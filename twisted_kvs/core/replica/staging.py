@@ -1,5 +1,5 @@
 """
-Receives anti-entropy deltas that are too large for one message (R7).
+Receives anti-entropy deltas that are too large for one message.
 
 The parts of one delta are stored invisibly, as a numbered *stage*.  When all have
 arrived, one commit makes the stage visible.  Later commits *fold* it: they merge its
@@ -94,7 +94,7 @@ class Staging:
 
     def begin_own(self, last: Dot, cuts: VersionVector) -> Stage:
         """
-        Begin a stage for the batch of a long step, which ends with ``last`` (R52).
+        Begin a stage for the batch of a long step, which ends with ``last``.
         """
         self._last_number += 1
         self._receiving.add(self._last_number)
@@ -142,7 +142,7 @@ class Staging:
         """
         Store one part of a stage, and return the commit that makes it durable.
 
-        :param live: in a full join, more dots that are live at the sender (R10).
+        :param live: in a full join, more dots that are live at the sender.
         :param except_for: the snapshot of the long step that has made the versions.
         :raises BadPeerMessage: if the claim does not cover a version, or ``live`` is
             unexpected or out of order.  The caller must then ``drop`` the stage.
@@ -190,14 +190,14 @@ class Staging:
         self._finished.add(stage.number)
 
     def rolled_back(self) -> None:
-        """Drop the stages that the failed commits would have made visible (R6)."""
+        """Drop the stages that the failed commits would have made visible."""
         for number in sorted(self._finished):
             self._drop(number)
         self._receiving -= self._finished
         self._finished.clear()
 
     def drop_leftovers(self) -> None:
-        """Drop the abandoned stages that remained because the disk was full (R6)."""
+        """Drop the abandoned stages that remained because the disk was full."""
         for number in sorted(self._stored - self._receiving):
             self._drop(number)
 
@@ -210,7 +210,7 @@ class Staging:
         """
         Test whether the disk has room: store an invisible version, then drop it.
 
-        A node whose disk was full does this before it accepts writes again (R6).
+        A node whose disk was full does this before it accepts writes again.
 
         :returns: the commit after which there is certainly room for such a value.
         """
@@ -244,7 +244,7 @@ class Staging:
 def check_claim(versions: list[Version], claim: VersionVector) -> None:
     """
     Raise ``BadPeerMessage`` unless a delta's claim covers all its versions: a replica
-    must store no version that its vector does not cover (R6).
+    must store no version that its vector does not cover.
     """
     for version in versions:
         if not covers(claim, version.dot):
@@ -258,7 +258,7 @@ def check_floor(delta: Delta) -> None:
     Raise ``BadPeerMessage`` if a delta could make this node miss deletes.
 
     The sender has no tombstones below its floor.  So a delta whose base does not cover
-    that floor must be a full join whose claim covers the floor (R10).
+    that floor must be a full join whose claim covers the floor.
     """
     if not leq(delta.floor, delta.claim if delta.full else delta.base):
         raise BadPeerMessage(

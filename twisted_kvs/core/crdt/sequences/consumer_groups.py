@@ -1,6 +1,6 @@
 """
 How a stream stores its consumer groups in its head, the record under its key, and how
-they merge (R50).
+they merge.
 
 A consumer group has a ``Cursor``, which says which entries it has been given.  Each
 writer keeps its copy of the cursor as an item of its own.  So a merge keeps all copies,

@@ -1,5 +1,5 @@
 """
-How a long list or stream records which elements it has, and how that merges (R42).
+How a long list or stream records which elements it has, and how that merges.
 
 A *lane* is an append-only log: the elements of similar size that one process has pushed
 to one end.  They have consecutive numbers, and are stored in rows.  The head, the value
@@ -115,7 +115,7 @@ def join_lanes(states: list[State]) -> dict[bytes, Lane]:
             [*(lanes[name].runs if name in lanes else ()), one.history.unseen(name)]
             for lanes, one in zip(by_sibling, states, strict=True)
             # Skip a sibling that garbage-collected the lane before the last push: it
-            # would treat the new elements as removed (R34).
+            # would treat the new elements as removed.
             if name in one.history.lanes or one.history.has_seen(last_push)
         ]
         runs = without(_common(run_lists), max([one[-1] for one in run_lists]), ENDLESS)

@@ -1,5 +1,5 @@
 """
-The positions that order the elements of a list, the same on all nodes (R42).
+The positions that order the elements of a list, the same on all nodes.
 
 A position is a string of bytes that ends with the tag of its write: a timestamp (stamp)
 and the writer's id.  So each position is unique.  A pushed element's distance from the
@@ -7,7 +7,7 @@ middle grows with the time of the push, so pushes from both sides of a partition
 time.
 
 The position of an inserted element has a causal context before its tag: the changes of
-the list that its writer had seen (R49).
+the list that its writer had seen.
 
 Rules: R42, sequences and rows; R49, late elements.
 """

@@ -1,5 +1,5 @@
 """
-The versions by which a replica evicts keys, or frees the space of expired values (R45).
+The versions by which a replica evicts keys, or frees the space of expired values.
 
 Invariant: an eviction replaces only what its node has, and loses entirely against a
 concurrent write.  The eviction of a plain value ranks just below the value, so that a
@@ -52,7 +52,7 @@ def evict(
     let a concurrent write bring back only a part of its value.
 
     :param shown: the winners of different keys in the applied state.
-    :param stable: the writes that every member has (R12).
+    :param stable: the writes that every member has.
     """
     safe = [won for won in shown if not _may_return_in_part(replica, won)]
     return _remove(replica, [_eviction(replica, won, stable) for won in safe])
@@ -61,7 +61,7 @@ def evict(
 def _may_return_in_part(replica: Replica, shown: Version) -> bool:
     """
     Return whether a concurrent write could bring back only a part of a value.  That can
-    happen while its pages are moving from one tree of pages to another (R47).
+    happen while its pages are moving from one tree of pages to another.
     """
     with suppress(ValueDamaged):
         trees = trees_of(State.of(shown.value).items) if is_paged(shown.value) else ()
@@ -72,7 +72,7 @@ def _may_return_in_part(replica: Replica, shown: Version) -> bool:
 def free_expired(replica: Replica, keys: list[str], passed_us: int) -> list[Version]:
     """
     Free the bytes of plain values that expired by ``passed_us``; return the new
-    versions (R46).
+    versions.
 
     A value with siblings stays, because the write would replace the siblings, too.
     """
@@ -98,7 +98,7 @@ def empty_head(replica: Replica, key: str) -> list[Version]:
 
 def seal(replica: Replica, keys: list[str]) -> list[Version]:
     """
-    Write seals (final tombstones) at once (R9), also while the replica lacks writes.
+    Write seals (final tombstones) at once, also while the replica lacks writes.
     """
     return _remove(replica, [((key, None, 0), SEAL_TS, ()) for key in keys])
 
@@ -110,7 +110,7 @@ def _remove(replica: Replica, removals: list[_Removal]) -> list[Version]:
     for write, ts, evicted in removals:
         past, vv = replica.replaced([write[0]]), replica.applied.vv
         # Skip a write that would replace missing writes.  It would get the second
-        # actor, and so come after the past of that actor's last write (R3).
+        # actor, and so come after the past of that actor's last write.
         if leq(past, vv) or leq(replica.writers.second.upto, join(past, vv)):
             versions += replica.put_dated([(write, ts, evicted)])
     return versions
@@ -123,7 +123,7 @@ def _eviction(replica: Replica, shown: Version, stable: VersionVector) -> _Remov
         value = replica.editor.forgetting(shown)
         return (key, value, EMPTIED), ts_below, ()
     # Write a seal (a final tombstone) at once if every member has the value: no older
-    # write can still arrive (R9).
+    # write can still arrive.
     if len(siblings) == 1 and leq(shown.upto, stable):
         return (key, None, EMPTIED), SEAL_TS, ()
     return (key, None, 0), ts_below, _evicted_versions(siblings)

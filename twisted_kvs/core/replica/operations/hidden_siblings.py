@@ -1,6 +1,6 @@
 """
 Backup and restore of hidden siblings: concurrent versions that have lost by
-last-writer-wins, and that reads do not show (R21).
+last-writer-wins, and that reads do not show.
 
 Invariant: a hidden version is restored after its winner, by the same actor.  So a
 vector that covers the hidden version covers the winner, and no replica ever shows the
@@ -37,7 +37,7 @@ def hidden_versions(siblings: Antichain) -> tuple[list[Version], int]:
     won = winner(siblings)
     if won is None or len(siblings) == 1 or not has_any_value(siblings):
         return [], 0
-    # Versions that differ only in their TTL (R31), or are copies of one write (R28),
+    # Versions that differ only in their TTL, or are copies of one write,
     # count as one version.  Keep the one that expires last.
     distinct = {
         (version.ts, version.value): version
@@ -45,7 +45,7 @@ def hidden_versions(siblings: Antichain) -> tuple[list[Version], int]:
         if not (version.is_seal or version.is_freed)
     }
     if merges(won.value):
-        # Only values of another type have lost; the others are part of the join (R32).
+        # Only values of another type have lost; the others are part of the join.
         shown_type = kind_of(won.value or b"").type
         distinct = {
             ts_and_value: version
@@ -68,7 +68,7 @@ def hidden_versions(siblings: Antichain) -> tuple[list[Version], int]:
 def _loses(sibling: Hidden, won: Version) -> bool:
     """
     Return whether a restored sibling would lose against ``won`` and stay hidden, rather
-    than be merged with it as a CRDT (R32).
+    than be merged with it as a CRDT.
     """
     if not (merges(sibling.value) or merges(won.value)):
         return True
@@ -98,7 +98,7 @@ def put_hidden(
             ts = max(won.version.ts - rank_offset, 0)
             value, expires = loser.value, loser.expires
             if has_field_ttls(value):
-                # Such a hash stores the key's TTL, and its first expiry, itself (R63).
+                # Such a hash stores the key's TTL, and its first expiry, itself.
                 state = State.of(value, ts, expires)
                 value, expires = state.pack(), state.expires
             version = writer.mint((key, value, expires), ts=ts, past=past)

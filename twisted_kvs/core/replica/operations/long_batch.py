@@ -1,9 +1,9 @@
 """
-Turns the writes of a long step into one batch, over many turns (R52).
+Turns the writes of a long step into one batch, over many turns.
 
 The batch has a spare actor of the process, since other writes go on meanwhile.  A small
 batch is applied at once.  A large batch is stored like a peer's delta: as an invisible
-stage (R7), which one small commit then makes visible.
+stage, which one small commit then makes visible.
 
 Rules: R7, a pull is one atomic delta; R21, batches; R33, changes of CRDTs;
 R52, long steps.
@@ -57,7 +57,7 @@ class LongBatch:
 
     def _follow(self, vector: VersionVector) -> None:
         # Do not come after missing writes: one may be a delete or an increment, which
-        # must not be replaced unseen (R33).
+        # must not be replaced unseen.
         if leq(vector, self.snapshot.frontier.vv):
             self._past = join(self._past, vector)
 
@@ -72,7 +72,7 @@ class LongBatch:
         """Fix the number of the writes, and their timestamp."""
         self.ts, self.last = ts, (self._writer.actor, self._writer.counter + count)
         if count > 1:
-            # The writes of a batch come after each other, too (R21).
+            # The writes of a batch come after each other, too.
             self._past = including(self._past, self.last)
         if staged:
             self._stage = self._replica.staging.begin_own(

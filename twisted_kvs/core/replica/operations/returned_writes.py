@@ -1,5 +1,5 @@
 """
-Recovers writes that the cluster gave up as lost, but that a node still has (R28).
+Recovers writes that the cluster gave up as lost, but that a node still has.
 
 Their node was removed while it was partitioned, or its old disk was restored.  The
 version vectors of all other nodes already cover the dots of these writes, so these
@@ -58,7 +58,7 @@ class ReturnedWrites:
         if not any(replica.cuts.above(version.dot) for version in siblings):
             return copies
         # Keys whose past names missing writes get separate actors.  Otherwise all later
-        # copies would replace these missing writes (R3).
+        # copies would replace these missing writes.
         has_past = leq(past, replica.applied.vv)
         for index, version in enumerate(siblings):
             # The writes of an actor come after each other, so each sibling gets an
@@ -68,7 +68,7 @@ class ReturnedWrites:
             writer = self._writers[has_past, index]
             upto = join(past, writer.upto)
             # All copies come after the evicted versions, so no copy names them in
-            # ``evicted`` (R45).
+            # ``evicted``.
             ts = effective_ts(version, siblings)
             write = key, None if ts == SEAL_TS else version.value, version.expires
             copies.append(writer.mint(write, ts=ts, past=upto))
@@ -81,11 +81,11 @@ class ReturnedWrites:
 
         Compaction may have left no trace of such a delete here.  So this writes a seal
         (a final tombstone) that replaces nothing, and raises the floor over that seal.
-        The other nodes then need a full join (R10).
+        The other nodes then need a full join.
         """
         replica, writer = self._replica, self._new_writer()
         # Skip a counter: a peer then refuses a push of the seal, and pulls it together
-        # with everything else that is here (R8).
+        # with everything else that is here.
         writer.skip(1)
         # Use ``NO_KEY``: at a client's key the seal would replace versions below the
         # floor.

@@ -1,5 +1,5 @@
 """
-The state of a replica as a long step sees it, over many turns of the reactor (R52).
+The state of a replica as a long step sees it, over many turns of the reactor.
 
 The snapshot keeps the former siblings of each key that changes, so it shows one moment.
 A step that writes also locks the keys that it looks up: other steps wait before they
@@ -57,7 +57,7 @@ class StepSnapshot:
         self._locked = dict.fromkeys(self._locked, False)
         self._stages: set[int] = set()
         """The unfinished stages (large deltas, stored but not yet visible) that the
-        snapshot has seen from their first part on (R7)."""
+        snapshot has seen from their first part on."""
         self.is_behind = self.is_void = self.is_fixed = False
         """``is_behind``: a locked key has changed, so the snapshot stops advancing.
         ``is_void``: the snapshot is invalid, and the step must begin again.

@@ -1,6 +1,6 @@
 """
 Cuts: the record of writes that the cluster has given up as lost, because no member had
-them (R28).
+them.
 
 A node's version vector covers such writes as if they had been overwritten.  The *cut*
 of their actor is the last counter before them.

@@ -1,5 +1,5 @@
 """
-Deduplication of retries: remembers executed write requests by their id (R22).
+Deduplication of retries: remembers executed write requests by their id.
 
 A node learns of a request by executing it, or together with its writes: from a push or
 a delta.  It forgets all of them when its process ends.
@@ -196,7 +196,7 @@ class ExecutedRequests:
         """
         Forget the requests whose writes ``vv`` does not cover.
 
-        Call this after a rollback (R6), or when the node has dropped its data (R15).
+        Call this after a rollback, or when the node has dropped its data.
         Without the versions of a request, the node cannot return a causal payload that
         covers them.
         """

@@ -1,14 +1,14 @@
 """
-The graveyard: compacted deletes that a store remembers for the change feed (R26).
+The graveyard: compacted deletes that a store remembers for the change feed.
 
-Compaction replaces a tombstone by a seal, and finally drops the seal, too (R9).  A
+Compaction replaces a tombstone by a seal, and finally drops the seal, too.  A
 reader of the feed that was away meanwhile would keep the deleted value for ever.  So
 the store keeps the dot and the key of each dropped seal, which is a *grave*, and the
 feed reports it like a version.
 
 ``Graveyard.horizon`` is the version vector above which the graves are complete: a
 reader whose checkpoint covers it misses no deletion.  The horizon rises to the
-replica's floor (R10) if there are too many graves, or if keys were removed without a
+replica's floor if there are too many graves, or if keys were removed without a
 grave.
 
 Invariant: graves are removed one commit after ``horizon`` has risen above them.  The
@@ -50,7 +50,7 @@ class Graveyard:
         self._graves_min = graves_min
         self.horizon: VersionVector = EMPTY
         self.packed_horizon: VersionVector = EMPTY
-        """The horizon as it is stored, with a marker (R20).  Packed only when it rises,
+        """The horizon as it is stored, with a marker.  Packed only when it rises,
         because every commit stores it."""
         self._clear(0)
 

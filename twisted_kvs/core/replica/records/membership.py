@@ -1,6 +1,6 @@
 """
 The membership that a node stores: the view, the replication factor K and the agreed
-protocol version (R16).
+protocol version.
 
 Rules: R16, view; R29, protocol version.
 """
@@ -21,7 +21,7 @@ def fresh_state(
     """
     Return the state record of a node with an empty store.
 
-    :param assumed: the protocol version that it expects of its cluster (R29).
+    :param assumed: the protocol version that it expects of its cluster.
     """
     return ReplicaState(
         vv={},
@@ -73,19 +73,19 @@ class Membership:
             self._change(has_served=has_served)
 
     def use_protocol(self, version: int) -> None:
-        """Use a newer protocol version from the next commit on (R29)."""
+        """Use a newer protocol version from the next commit on."""
         if version > self.record.protocol:
             self._change(protocol=version)
 
     def assume(self, version: int) -> None:
-        """Assume a newer protocol version, which raises the store's format (R29)."""
+        """Assume a newer protocol version, which raises the store's format."""
         if version > self.record.assumed:
             self._change(assumed=version)
 
     def drop_assumption(self) -> None:
         """
         Stop assuming that the cluster speaks the newest protocol version: after a
-        restart, too, use only the version that the members have agreed on (R29).
+        restart, too, use only the version that the members have agreed on.
         """
         self._change(assumed=0)
 

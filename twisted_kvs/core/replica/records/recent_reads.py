@@ -1,5 +1,5 @@
 """
-When keys were last read, for eviction of the least recently used (LRU) keys (R45).
+When keys were last read, for eviction of the least recently used (LRU) keys.
 
 The times are hints, and only in memory: a read must not cause a write.  They are kept
 by a 32-bit hash of the key, so that long keys cost no more memory and traffic than

@@ -1,5 +1,5 @@
 """
-The actors under which one process writes (R1, R3).
+The actors under which one process writes.
 
 Each write of an actor causally follows the actor's previous write, and so everything
 that the previous write followed.  If a client's causal payload names writes that are
@@ -31,7 +31,7 @@ from twisted_kvs.core.versions import Evicted, Version
 
 TOMBSTONE_KEPT_US = 90 * 86_400 * 1_000_000
 """How long a tombstone that replaced missing writes is kept.  It must still hide these
-writes if they are given up as lost and then return (R28).  A node may be away for
+writes if they are given up as lost and then return.  A node may be away for
 weeks; the limit frees the space if it never returns."""
 
 
@@ -81,7 +81,7 @@ class Writer:
 
 class Writers:
     """
-    The two actors of one process start, and the spare ones for its long steps (R52).
+    The two actors of one process start, and the spare ones for its long steps.
 
     Invariant: the node's version vector covers the past of every write of the first
     actor.
@@ -109,7 +109,7 @@ class Writers:
         writer = self.first if leq(past, vv) else self.second
         past = join(past, writer.upto)
         if writes > 1:
-            # The writes of a batch come after each other, too (R21).
+            # The writes of a batch come after each other, too.
             past = including(past, (writer.actor, writer.counter + writes))
         return writer, past
 
