@@ -1,5 +1,8 @@
 """
-CRDTs: counters, hashes, sets and sorted sets whose siblings merge (R32 to R34).
+CRDTs: counters, hashes, sets, sorted sets, lists and streams whose siblings merge.
+
+Begin with ``state.py`` for items and their history, and ``cells.py`` for increments.
+``draft.py`` changes a value, and ``join.py`` merges siblings.
 
 Rules: R32, join; R34, garbage collection in CRDTs.
 """

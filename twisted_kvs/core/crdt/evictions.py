@@ -1,10 +1,30 @@
 """
-What a key remembers of its evicted CRDTs, until every member has the eviction.
+Lets a client delete a hash, set or other CRDT that this node has already evicted.
 
-An eviction is written as an empty CRDT whose history has seen no write.  So it removes
-no item from a concurrent version.  But it carries a deferred delete
-(``History.deferred``): the empty state that a delete would have written instead.  The
-next versions of the key inherit that state.
+Take a login session, the hash ``k = {user: ann}``, during a partition.  Side A is full
+and evicts it.  On side B Ann is still active, so B renews the hash.  After the heal:
+
+1. If that is all, Ann must stay logged in: A only wanted the space.
+2. If Ann has also logged out on side A, with ``DEL k``, the hash must be gone.
+
+A merge removes an item only if the side without it has seen it.  So for case 1, an
+eviction is written as an empty hash that claims to have seen nothing.  But then the
+``DEL`` of case 2 has seen nothing either, and B's copy would log Ann in again.
+
+So the eviction also stores the delete that it could have been: no content, only which
+writes the hash had seen.  This is the deferred delete, in ``History.deferred``.  It
+removes nothing unless a client on side A changes the key.  Later versions of the key
+inherit it, and a write drops it once every member has the eviction.
+
+* ``CrdtEditor.forgetting`` makes it with ``defer_delete``, when a key is evicted.
+* ``Draft.replace`` puts it into effect with ``apply_deferred``, when a client deletes
+  or overwrites the key.
+* The merge in ``core/versions.py`` uses it in ``left_out_by_eviction``, if A has
+  written the key and B has only renewed it.
+
+Case 1 is ``test_renewed_on_both_sides`` in ``tests/eviction/test_deferred_deletes.py``.
+``test_each_command`` in ``tests/eviction/test_deletes.py`` plays case 2 for each type.
+All cases: ``docs/internals/protocol/eviction.md``.
 
 Rule: R45, eviction.
 """
@@ -24,7 +44,25 @@ member has the oldest value."""
 
 
 def defer_delete(state: State, stamp: int) -> list[bytes]:
-    """Empty the state of a value; return the deferred delete for its eviction."""
+    """
+    Return the encoded deferred delete for the eviction of a value.
+
+    It includes the deferred deletes of earlier evictions of the key.  Here the hash has
+    one write, with the timestamp 100.  The eviction has seen nothing until a ``DEL``:
+
+    >>> from .contents import ValueKind
+    >>> old = State(ValueKind.HASH, {}, {}, History(seen={b"writer-A": 100}))
+    >>> old.show(b"user", b"ann", (100).to_bytes(8) + b"writer-A")
+    >>> evicted = State(old.kind, {}, {}, History(deferred=defer_delete(old, 100)))
+    >>> evicted.history.seen, len(evicted.history.deferred)
+    ({}, 1)
+    >>> apply_deferred(evicted)  # DEL k
+    >>> evicted.history.seen, len(evicted.history.deferred)
+    ({b'writer-A': 100}, 0)
+
+    :param state: the value; this function empties it.
+    :param stamp: the timestamp of the delete.
+    """
     history = state.history
     state.clear(stamp)
     apply_deferred(state)
@@ -37,7 +75,8 @@ def defer_delete(state: State, stamp: int) -> list[bytes]:
         born=history.born,
     )
     delete = State(state.kind, {}, {}, kept_history)
-    # This keeps the totals of increments, but no content.
+    # Keep each writer's total of increments.  A delete must record what it has removed,
+    # so that only the increments that the other side adds later survive the merge.
     for name in state.records():
         cell = state.cell(name)
         cell.shares = {w: share for w, share in cell.shares.items() if w not in newest}
@@ -46,7 +85,10 @@ def defer_delete(state: State, stamp: int) -> list[bytes]:
 
 
 def apply_deferred(emptied: State) -> None:
-    """Make a state without items also remove the items evicted from its key."""
+    """
+    Turn the result of a ``DEL`` or an overwrite into one that has seen the evicted
+    items, so that a merge removes them from other replicas, too (case 2).
+    """
     history = emptied.history
     if history.deferred:
         joined = _join_with_deletes(emptied, history.deferred).history
@@ -57,11 +99,14 @@ def apply_deferred(emptied: State) -> None:
 
 def left_out_by_eviction(siblings: Sequence[Dated]) -> set[int]:
     """
-    Return the indexes of the siblings that a join leaves out.
+    Return the indexes of the concurrent versions that a merge must ignore.
 
-    A sibling is left out if it adds nothing to an evicted value, and the evicting side
-    has written the key later or created it anew.  Otherwise a mere TTL renewal could
-    undo a write or removal that the eviction has forgotten.
+    Side A runs ``DEL k`` and ``HSET k guest 1``, and then evicts the new hash.  The
+    eviction has seen nothing, so B's renewed ``{user: ann}`` would survive the merge,
+    although Ann has logged out.  So a version is ignored if both of these hold:
+
+    * It has nothing new: A's deferred delete would remove all its items.
+    * A has done more than evict: its write is later, or it has created the key anew.
 
     :raises ValueDamaged: if a sibling cannot be decoded.
     """
@@ -80,6 +125,10 @@ def left_out_by_eviction(siblings: Sequence[Dated]) -> set[int]:
 
 
 def _is_replaced(state: State, evicting: State) -> bool:
+    """
+    Return whether the evicting side has evicted another value than ``state``: one
+    that was created at another time (``History.born``), as after a ``DEL``.
+    """
     if evicting.items and state.history.deferred:
         return False  # Else two siblings could leave each other out.
     deletes = map(State.of, evicting.history.deferred)
@@ -88,8 +137,13 @@ def _is_replaced(state: State, evicting: State) -> bool:
 
 def _is_needed(seen: dict[bytes, int], kept_seen: list[dict[bytes, int]]) -> bool:
     """
-    Whether the ``kept_seen`` siblings include copies of the same value, and each copy
-    lacks a TTL change or removal that is in ``seen``.
+    Whether a version must be merged after all, because a third side keeps its value.
+
+    The value then survives anyway.  If only this version has its latest TTL or removal
+    of an item, ignoring it would lose that change.
+
+    :param seen: the changes that this version has seen.
+    :param kept_seen: the same for each version that is not ignored.
     """
     copies = [other for other in kept_seen if not other.keys().isdisjoint(seen)]
     return bool(copies) and all(

@@ -1,9 +1,16 @@
 """
-The TTLs of hash fields: how to read them from a stored value, and how to join them.
+The TTLs of hash fields: how to read them from a stored value, and how to merge them.
 
 A TTL is part of its field's ``Cell``, and names the write for which it was set.  So it
-ends with that write.  Expiry is no removal: an expired cell stays intact, and a
-concurrent renewal shows its field again.
+ends with that write: a concurrent ``HSET`` of the field gives a value without a TTL.
+
+Expiry is not a removal.  A field may expire on one side of a partition while the other
+side renews it in time, with ``HEXPIRE`` or ``HPERSIST``.  A removal would undo that
+renewal.  So an expired cell stays intact, and the merge shows its field again.
+``test_expiry_is_no_removal`` in ``tests/protocol/test_field_ttls.py`` plays that.
+
+``join.py`` calls ``remove_overtaken``, ``join_ttls`` and ``stays_expired`` as it merges
+the cells of a field.  ``cells.py`` explains tags and shares.
 
 Rule: R63, TTLs of fields.
 """
@@ -24,7 +31,10 @@ _decode_expiries = Decoder(Expiries | History).decode
 
 @lru_cache(maxsize=2)
 def read_only(value: bytes) -> State:
-    """Decode a value, once for all the questions of a command; do not modify it."""
+    """
+    Decode a value, with a cache, because a command asks about it several times.  Do not
+    modify the result.
+    """
     return State.of(value)
 
 
@@ -58,9 +68,9 @@ class Side(NamedTuple):
     history: History
     ttls: list[bytes]
     holding: list[bytes]
-    """The TTLs of the write that it showed."""
+    """The TTLs of the write that the cell showed."""
     shares: set[tuple[bytes, int]]
-    """The writer and beginning of each share of which something was left."""
+    """The writer and the first stamp of each share that had unremoved increments."""
 
     @classmethod
     def of(cls, cell: Cell, history: History) -> Side:
@@ -73,8 +83,9 @@ def _shares_left(cell: Cell) -> set[tuple[bytes, int]]:
 
 def stays_expired(name: bytes, joined: Cell, siblings: tuple[State, State]) -> bool:
     """
-    Return whether a sibling has a field among its tombstones, and the join has not
-    renewed it.  As an item again, it might wait for a write that no index asks for.
+    Return whether a sibling has an expired field among its tombstones, and the join has
+    not renewed it.  The field must then stay a tombstone.  As an item it might stay for
+    ever, because the store's index of expiries would not ask for another write.
     """
     return any(
         one.has_expired(name) and one.cell(name).expires() >= joined.expires()
@@ -95,7 +106,11 @@ def remove_overtaken(cells: tuple[Cell, Cell], one: History, other: History) -> 
 
 
 def _is_overtaken(cell: Cell, history: History, other: Cell) -> bool:
-    """:param history: that of the sibling with ``cell``."""
+    """
+    Return whether ``other`` has an increment from after the expiry of ``cell``.
+
+    :param history: the history of the sibling with ``cell``.
+    """
     unseen = [
         share
         for writer, share in other.shares.items()
@@ -115,10 +130,11 @@ def join_ttls(joined: Cell, one: Side, other: Side) -> list[bytes]:
     whose writes are left.
     """
     if not joined.entries:
-        # Only increments are left, so a sibling that has none of them has no say.
+        # Only increments are left, so ignore the TTL of a sibling with none of them.
         left = _shares_left(joined)
         counting = [side for side in (one, other) if side.shares & left]
-        # Every sibling has the pruned increments, if under the names of their writers.
+        # Every sibling has the increments of ``PRUNED``, although it may still list
+        # them by writer.
         if len(counting) == 1 and PRUNED not in dict(left):
             return counting[0].holding
     kept = {

@@ -1,8 +1,27 @@
 """
-How a collection is divided into pages.
+How a large hash, set or sorted set is divided into pages, so that a change rewrites one
+page and not the whole value.
 
-A *page* is a CRDT state for the names whose hash begins with the page's path in a trie,
-a number in base 4.  The empty path stands for all names.
+A page is a small CRDT of its own, stored under an internal key (a row).  It holds the
+names whose hash begins with the page's path, a number in base 4.  The empty path stands
+for all names.  A page that grows too large is split in four, by the next digit.  Here
+the page with the empty path holds a set, after ``SADD k a b c`` at time 100:
+
+>>> from twisted_kvs.core.crdt.contents import ValueKind
+>>> page = State(ValueKind.SET, {}, {}, History(seen={b"writer-A": 100}))
+>>> for name in b"a", b"b", b"c":
+...     page.show(name, b"", (100).to_bytes(8) + b"writer-A")
+>>> [path_of(name)[:4] for name in page.items]
+['3022', '3331', '2211']
+>>> parts = quarters(page, 0)
+>>> {path: list(part.items) for path, part in parts.items()}
+{'0': [], '1': [], '2': [b'c'], '3': [b'a', b'b']}
+>>> parts["2"].history.seen
+{b'writer-A': 100}
+
+Each part inherits which writes the page has seen.  Otherwise a merge could not tell
+that a part lacks a member because the member was removed.  ``SREM k c`` then rewrites
+only page 2, and the record under the key ``k``.  ``tree.py`` reads the pages.
 
 Rule: R47, pages.
 """
@@ -39,7 +58,7 @@ def is_full(state: State, size: PageSize, times: int = 1) -> bool:
     count = len(state.items) + len(history.removed) + len(history.leaving)
     size_bytes = history.size
     for name in state.expired_names() if history.removed else ():
-        size_bytes += len(history.removed.get(name, b""))  # They keep their contents.
+        size_bytes += len(history.removed.get(name, b""))  # Expired, with content.
     # Keep a few long items together; otherwise each would need a row of its own.
     return (
         count > times * size.items

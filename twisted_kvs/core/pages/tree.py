@@ -1,12 +1,32 @@
 """
-Reads the pages of one collection.
+Reads a large hash, set or sorted set whose pages the sides of a partition have split
+differently.
 
-The head is the record under the collection's own key.  It names one or more trees of
-pages, and may hold a root page.
+A page holds the members whose hash begins with its path; see ``paths.py``.  A full page
+is split into four with longer paths.  Take the set ``{a, b, c}`` in tiny pages, where
+``a`` has the hash 3022... and is in page 30::
 
-Invariant: the value of an item is the join of the root and of all pages on the
-item's path, in all trees of the head.  Pages of different depths may overlap, so a
-split needs no agreement.  A leaf is a path below which there is no page.
+    side A    SREM k a                 rewrites page 30, without a
+    side B    SADD k m0 m1 ... m23     splits page 30, and copies a into a deeper page
+
+After the heal both pages exist.  A reader that took the deepest page would show ``a``
+again.  One that stopped at page 30 would miss the members that B has added below it.
+The sides cannot agree on a split beforehand, because neither may wait for the other.
+
+So pages of different depths may overlap.  Invariant: the value of an item is the merge
+(join) of all pages on the item's path, with their siblings.  Page 30 has seen ``a`` and
+lacks it, so ``a`` is gone.  It has not seen the new members, so they stay.
+
+The head, the record under the collection's own key, may name several trees of pages,
+and may hold a root page that covers all names; see ``crdt/heads.py``.  The join takes
+in all of these.  A leaf is a path below which there is no page.
+
+Commands read through ``PagedItems``, a subclass of ``PageTree``.  ``page_of`` finds one
+name, and ``leaves`` walks the collection.  The summarizer and the row sweeper use a
+``PageTree`` in the background.
+
+The case is ``test_a_member_is_away`` in ``tests/protocol/test_pages.py``.  All cases:
+``docs/internals/protocol/pages.md``.
 
 Rules: R32, join; R46, absent members; R47, pages; R63, TTLs of fields.
 """
@@ -35,11 +55,17 @@ Most listings only ask whether there is any key."""
 
 
 class NotReady(Overloaded):
-    """A step needs work that its node does in the background; it is sent again."""
+    """
+    A command needs work that its node does in the background.  The client's node sends
+    the command again.
+    """
 
 
 class RowIndex(NamedTuple):
-    """Finds the rows of the durable state, or of the applied state."""
+    """
+    Finds the rows (internal keys, such as pages) of the durable state, or of the
+    applied state, which includes the commits under way.
+    """
 
     stored: Callable[[str, int], list[str]] = lambda first, count: []
     """Lists keys of the store, as ``VersionReader.keys`` does."""

@@ -25,7 +25,10 @@ from .state import ReplicaState
 
 
 class Frontier(msgspec.Struct, frozen=True, gc=False):
-    """A snapshot of a replica's version vectors and Lamport counter."""
+    """
+    A snapshot of a replica's version vectors and Lamport counter.  ``ReplicaState``
+    shows them in an example.
+    """
 
     vv: VersionVector
     """The writes that are stored here, or were and have been replaced."""
@@ -34,10 +37,16 @@ class Frontier(msgspec.Struct, frozen=True, gc=False):
     lamport: int
     """The node's Lamport counter, as in causal payloads."""
     floor: VersionVector = {}
-    """The vector below which pasts and seals were dropped.  A peer that does
-    not cover it may have missed deletes, and needs a full join."""
+    """
+    The vector below which compaction has dropped pasts and tombstones.  A peer that
+    does not cover it may have missed deletes.  It needs a full join, a transfer that
+    also lists all live versions.
+    """
     retired: Retired = NO_RETIRED
-    """The retired actors, which markers abbreviate in messages and payloads."""
+    """
+    The actors that write no more.  In messages and payloads one entry, a marker, stands
+    for many of them.
+    """
     dropped: VersionVector = {}
     """The writes that this node made, and dropped on becoming a proxy, after all
     replicas had them."""
@@ -123,7 +132,9 @@ class Stage:
 
     number: int
     base: VersionVector
+    """The receiver's vector at the pull; the delta leaves these writes out."""
     claim: VersionVector
+    """The sender's vector; the receiver has these writes once the stage is visible."""
     lamport: int
     upto: VersionVector
     """Covers the received versions and their pasts; is joined into the causal clock at
@@ -148,4 +159,7 @@ class Stage:
     folded: bool = False
     """``Delta.folded`` of the sender's snapshot from which the first live dots came."""
     cuts: VersionVector = field(default_factory=dict)
-    """The sender's cuts; the stage is applied only if this node has the same."""
+    """
+    The sender's record of lost writes; the stage is applied only if this node has the
+    same record.
+    """

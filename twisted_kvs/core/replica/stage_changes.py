@@ -1,6 +1,9 @@
 """
 What a commit does with a multi-part anti-entropy delta: store one part invisibly, or
-make all parts visible.  The stored parts of one delta are a *stage*.
+make all parts visible.  The stored parts of one delta are a stage; see ``staging.py``.
+
+A full join is a delta that also lists the dots (ids) of all versions that are live at
+the sender, so that the receiver can remove the others.
 
 Rules: R7, a pull is one atomic delta; R10, floor and full join.
 """

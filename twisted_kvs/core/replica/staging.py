@@ -1,13 +1,30 @@
 """
-Receives anti-entropy deltas that are too large for one message.
+Keeps a replica from showing half of a large transfer as if it were up to date.
 
-The parts of one delta are stored invisibly, as a numbered *stage*.  When all have
-arrived, one commit makes the stage visible.  Later commits *fold* it: they merge its
-versions into the ordinary ones.
+A replica that is behind pulls the writes that it lacks, a delta.  A large delta comes
+in parts.  It has only the versions that are still live, so overwritten ones are absent.
+Node A has made three writes, and B pulls them::
 
-Invariants: no stage number is used twice, not even after a restart while an old stage
-is still being folded.  Stages that take disk space and will never become visible are
-tracked, so that they can be dropped.
+    A writes     1: k0    2: k1 = old    3: k1 = new
+    the delta    part one has write 1, and part two has write 3
+
+Suppose that B applied part one, and raised its version vector up to the next part, to
+2.  A client that has written ``old`` now reads ``k1`` at B.  B's vector covers that
+write, so B answers that the key is missing, and does not mark the answer as stale.  No
+order of the parts avoids that in general.  One commit for the whole delta would, but
+with 100,000 versions it would block all clients for seconds.
+
+So B stores the parts invisibly, as a numbered stage, and leaves its vector alone.  The
+client's read is marked as stale.  When all parts are on disk, one small commit makes
+the stage visible and raises the vector to the sender's, the delta's claim.  Later
+commits fold the stage: they merge its versions into the ordinary ones.
+
+``replication/catch_up/delta_receiver.py`` calls ``begin``, ``add`` for each part, and
+then ``Replica.finish_stage``.  ``LongBatch`` stores the writes of a very large
+transaction in the same way.
+
+The case is ``test_h02_a_part_claims_nothing`` in ``tests/protocol/test_deltas.py``.
+All cases: ``docs/internals/protocol/replication.md``.
 
 Rules: R6, knowledge, applied and durable; R7, a pull is one atomic delta;
 R10, floor and full join; R52, long steps.
@@ -49,7 +66,13 @@ real write reaches it."""
 
 @define(eq=False, repr=False, slots=False)
 class Staging:
-    """The stages of one replica that are not visible yet."""
+    """
+    The stages of one replica that are not visible yet.
+
+    Invariants: no stage number is used twice, not even after a restart while an old
+    stage is still being folded.  Stages that take disk space and will never become
+    visible are tracked, so that they can be dropped.
+    """
 
     _commits: CommitCollector
     _snapshots: list[OpenSnapshot]
@@ -94,7 +117,10 @@ class Staging:
 
     def begin_own(self, last: Dot, cuts: VersionVector) -> Stage:
         """
-        Begin a stage for the batch of a long step, which ends with ``last``.
+        Begin a stage for the writes of a long step, a command or transaction that runs
+        in slices.
+
+        :param last: the dot (id) of the last of these writes.
         """
         self._last_number += 1
         self._receiving.add(self._last_number)
@@ -173,8 +199,9 @@ class Staging:
 
     def is_void(self, stage: Stage, vv: VersionVector) -> bool:
         """
-        Return whether a stage must be discarded: this node no longer has writes that
-        the delta's base assumes (hole H5), or has dropped all its data meanwhile.
+        Return whether a stage must be discarded: this node has dropped all its data
+        meanwhile, or lacks writes that it had when it pulled (the delta's base).  The
+        delta leaves these writes out, so the node would never ask for them again.
         """
         return stage.number <= self._void_upto or not leq(stage.base, vv)
 
@@ -257,8 +284,10 @@ def check_floor(delta: Delta) -> None:
     """
     Raise ``BadPeerMessage`` if a delta could make this node miss deletes.
 
-    The sender has no tombstones below its floor.  So a delta whose base does not cover
-    that floor must be a full join whose claim covers the floor.
+    The sender's floor is the vector below which it has dropped its tombstones.  If the
+    delta's base, the vector of the puller, does not cover that floor, the delta must be
+    a full join: one that also lists the dots (ids) of all live versions, so that the
+    receiver can remove the others.  Its claim must then cover the floor.
     """
     if not leq(delta.floor, delta.claim if delta.full else delta.base):
         raise BadPeerMessage(

@@ -2,10 +2,17 @@
 How a stream stores its consumer groups in its head, the record under its key, and how
 they merge.
 
-A consumer group has a ``Cursor``, which says which entries it has been given.  Each
-writer keeps its copy of the cursor as an item of its own.  So a merge keeps all copies,
-and readers join them.  Each ``XGROUP CREATE`` makes a new creation id, which is part of
-the keys of the consumer group's rows.
+A consumer group has a ``Cursor``, which says which entries it has been given.  In Redis
+one id is enough for that.  Here a merge adds the entries of the other side of a
+partition below that id, and the group would skip them.  So the cursor has a position
+for each process that adds entries (a writer): ``Cursor.horizons``.
+
+Each writer keeps its copy of the cursor as an item of its own.  So a merge keeps all
+copies, and readers join them: an entry that either side has delivered counts as
+delivered.  ``test_a_partition`` in ``tests/resp/test_consumer_groups.py`` plays that.
+
+Each ``XGROUP CREATE`` makes a new creation id, which is part of the keys of the
+consumer group's rows, the internal records outside the head.
 
 Rule: R50, consumer groups.
 """
@@ -43,7 +50,10 @@ class Cursor(msgspec.Struct, array_like=True, gc=False):
     """The timestamp of the last ``XGROUP SETID``; only copies with the latest epoch
     count."""
     horizons: dict[bytes, int]
-    """The first undelivered entry in each lane (a log in rows), and of each writer."""
+    """
+    Where the undelivered entries begin: a number for each lane (``lanes.py``), and a
+    timestamp for each writer of entries that are stored in the head.
+    """
     future_id: bytes
     """The id after which to read, if the stream had not reached that id when it was
     set; otherwise empty."""
@@ -75,7 +85,8 @@ def cursors_of(items: Items, prefix: bytes = CURSOR) -> list[Cursor]:
 
 def count_groups(value: bytes | None) -> int:
     """
-    Count the consumer groups of a stored value; a value without any is seldom decoded.
+    Count the consumer groups of a stored value.  A search in its bytes usually avoids
+    decoding a value that has none.
     """
     if not (value and value.startswith(_STREAM) and _CURSOR_MARK in value):
         return 0

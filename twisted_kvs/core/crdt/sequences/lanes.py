@@ -1,11 +1,30 @@
 """
-How a long list or stream records which elements it has, and how that merges.
+Keeps a push to a long list small, and loses no element if both sides push.
 
-A *lane* is an append-only log: the elements of similar size that one process has pushed
-to one end.  They have consecutive numbers, and are stored in rows.  The head, the value
-under the list's key, has only the ranges of the numbers that were not removed, the
-*runs*.  So the head is an observed-remove set in which a million queued jobs take one
-range.
+Take a queue ``q`` of 1,200 jobs.  As one value, it would be rewritten and replicated
+whole for each push.  So its elements are stored in further records, the rows.  The
+obvious layout numbers them from 0 to 1199, and keeps that range under the list's key,
+in the head.  But in a partition::
+
+    side A    RPUSH q a    writes element 1200
+    side B    RPUSH q b    writes element 1200, too: one job is lost in the merge
+
+So each process appends to a log of its own, a lane, in which only it assigns numbers.
+``a`` and ``b`` go to different lanes, and the merged list has 1,202 jobs.  Readers
+interleave the lanes by the time of each push; see ``positions.py``.  A process has one
+lane for each end of the list and each class of element sizes.
+
+For each lane, the head stores the ranges of the numbers that were not removed, the
+runs.  So a million queued jobs take one range, and a pop only shortens it.  The head
+also stores the first number that it has not seen, in ``History.lanes``.  By that number
+a merge tells an element that a sibling has popped from one that it never got.  ``Lane``
+shows both in a value.  Streams are stored in the same way.
+
+``commands/sequences/sequence.py`` writes lanes, once a list has outgrown its head.
+``join.py`` calls ``join_lanes`` to merge the heads, which reads no row.
+
+The case is ``test_concurrent_pushes`` in ``tests/web/test_sequences.py``.  All cases:
+``docs/internals/protocol/queues.md``.
 
 Rules: R34, garbage collection in CRDTs; R42, sequences and rows.
 """
@@ -26,7 +45,10 @@ LANE = b"l"
 """The first byte of a lane's name, which is also its name among the items of a CRDT.
 The writer's id, the end of the list and the number of elements per row follow."""
 LANE_MARK = bytes(TAG_BYTES)
-"""Replaces the tag in the mark of a lane: lanes merge by their runs."""
+"""
+A lane's entry in ``State.marks``, where other items have the tag of their write.
+Lanes need no tag, because they merge by their runs.
+"""
 ENDLESS = 2**64
 """A number above that of every element; it ends a run that has no upper limit."""
 _PER_ROW = (64, 64), (256, 16), (1280, 4)
@@ -40,7 +62,27 @@ on."""
 
 
 class Lane(msgspec.Struct, array_like=True, gc=False):
-    """What the head of a list or stream stores about one lane."""
+    """
+    What the head of a list or stream stores about one lane.
+
+    Here a process has pushed five elements, with the numbers 100 to 104.  (A real lane
+    begins at a timestamp.)  Then a partition begins:
+
+    >>> from twisted_kvs.core.crdt.contents import ValueKind
+    >>> from twisted_kvs.core.crdt.state import History
+    >>> name = lane_name(b"writer-A", 10, left=False)
+    >>> def head(runs, unseen):
+    ...     items = {name: pack_lane(Lane(b"edge", runs))}
+    ...     return State(ValueKind.LIST, items, {}, History(lanes={name: unseen}))
+    >>> before = head([100, 105], unseen=105)
+    >>> pushed = head([100, 106], unseen=106)  # Side A: RPUSH q x
+    >>> popped = head([102, 105], unseen=105)  # Side B: LPOP q 2
+    >>> join_lanes([pushed, popped])[name].runs
+    [102, 106]
+
+    Side B lacks 100, 101 and 105.  It has seen the numbers below 105, so it has removed
+    100 and 101.  Element 105 is new to it, and stays.
+    """
 
     edge: bytes
     """The position of the last pushed element; the next one must lie beyond it."""

@@ -1,12 +1,32 @@
 """
-The versions by which a replica evicts keys, or frees the space of expired values.
+Evicts keys without destroying what clients write on the other side of a partition.
 
-Invariant: an eviction replaces only what its node has, and loses entirely against a
-concurrent write.  The eviction of a plain value ranks just below the value, so that a
-write which has lost to the value still loses.  The eviction also names the value, so
-that a write which has replaced the value wins with any timestamp.  The eviction of a
-CRDT is an empty CRDT whose history has seen no write, so it removes no item from a
-concurrent version; see ``crdt/evictions.py``.
+All nodes have ``key = first``.  Then node C is cut off::
+
+    node C    SET key second
+    node A    is full, and evicts key a moment later
+
+If the eviction were an ordinary delete, its later timestamp would win.  After the heal
+``second`` would be gone, although A only wanted the space of ``first``.  Nor can A just
+drop the key from its own disk: replicas with equal version vectors must have equal
+data, or gossip could not tell what a peer lacks.
+
+So an eviction is a replicated write that replaces only what its node has, and loses
+against a concurrent write.  ``GET key`` returns ``second``.  It has three forms:
+
+* If every member has the value, as here, it is a seal: a tombstone that wins against
+  no concurrent value, whatever the clocks say.
+* Otherwise it is a tombstone dated 1 µs before the value, so that a write which has
+  lost to the value still loses.  It also names the value, so that a write which has
+  replaced the value wins with any timestamp.
+* For a CRDT it is an empty CRDT whose history has seen no write, so it removes no item
+  from a concurrent version; see ``crdt/evictions.py``.
+
+``eviction/evictions.py`` calls ``evict`` with the keys that the policy has chosen.
+``replication/compaction/absence.py`` calls ``free_expired`` while a member is away.
+
+The case is ``test_concurrent_write_wins`` in ``tests/eviction/test_replicas.py``.  All
+cases: ``docs/internals/protocol/eviction.md``.
 
 Rules: R3, write; R9, delete; R12, stable; R45, eviction; R46, absent members;
 R47, pages.
@@ -104,13 +124,15 @@ def seal(replica: Replica, keys: list[str]) -> list[Version]:
 
 
 def _remove(replica: Replica, removals: list[_Removal]) -> list[Version]:
+    """Write removals, except those that would replace a write that is missing here."""
     if removals and replica.may_seal:
         return replica.put_dated(removals)
     versions = []
     for write, ts, evicted in removals:
         past, vv = replica.replaced([write[0]]), replica.applied.vv
         # Skip a write that would replace missing writes.  It would get the second
-        # actor, and so come after the past of that actor's last write.
+        # actor (see ``records/writers.py``), and so come after the past of that actor's
+        # last write.
         if leq(past, vv) or leq(replica.writers.second.upto, join(past, vv)):
             versions += replica.put_dated([(write, ts, evicted)])
     return versions

@@ -2,13 +2,17 @@
 Backup and restore of hidden siblings: concurrent versions that have lost by
 last-writer-wins, and that reads do not show.
 
-Invariant: a hidden version is restored after its winner, by the same actor.  So a
-vector that covers the hidden version covers the winner, and no replica ever shows the
-hidden version instead.
+A backup gets them from ``hidden_versions``, and a restore writes them with
+``put_hidden``.  Two ordinary writes would not do: the second would replace the first.
 
-The hidden version is still concurrent with the winner, because its past ends before the
-winner's dot: a dotted version vector (Preguica et al., arXiv 1011.5808).  No actor is
-added to the version vector.
+Invariant: a hidden version is restored after its winner, by the same actor (the
+identity under which a process numbers its writes).  So a vector that covers the hidden
+version covers the winner, and no replica ever shows the hidden version instead.
+
+The hidden version is still concurrent with the winner, because its past, the vector of
+what it comes after, ends before the winner.  If the winner is write 5 of the actor, the
+hidden version is write 6 with a past up to 4.  This is a dotted version vector
+(Preguica et al., arXiv 1011.5808).  No actor is added to the version vector.
 
 Rules: R21, batches; R28, lost writes; R31, renewals; R32, join; R63, TTLs of fields.
 """

@@ -1,9 +1,15 @@
 """
-Turns the writes of a long step into one batch, over many turns.
+Turns the writes of a long step into one atomic batch, without blocking the node.
 
-The batch has a spare actor of the process, since other writes go on meanwhile.  A small
-batch is applied at once.  A large batch is stored like a peer's delta: as an invisible
-stage, which one small commit then makes visible.
+A long step is a command, script or transaction that runs in slices; see
+``step_snapshot.py``.  The writes of a batch need consecutive counters of one actor, the
+identity under which a process writes.  Other clients write between the slices, so the
+batch gets a spare actor of the process.
+
+A small batch is applied at once.  A large batch is stored like a large transfer from a
+peer: as an invisible stage, which one small commit then makes visible.
+``requests/write/long_batches.py`` calls ``begin``, ``mint`` for each write, ``store``
+for each part of a large batch, and finally ``apply``.
 
 Rules: R7, a pull is one atomic delta; R21, batches; R33, changes of CRDTs;
 R52, long steps.
@@ -127,7 +133,7 @@ class LongBatch:
         replica, (stage, self._stage) = self._replica, (self._stage, None)
         lamport = max(replica.applied.lamport, self._lamport) + 1
         replica.hear_lamport(lamport)
-        self.snapshot.void()  # So it does not keep the values that are replaced.
+        self.snapshot.void()  # Else the snapshot would keep the replaced values.
         if stage is None:
             replica.add_batch(self.versions)
         else:

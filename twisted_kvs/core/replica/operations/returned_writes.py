@@ -1,9 +1,29 @@
 """
 Recovers writes that the cluster gave up as lost, but that a node still has.
 
-Their node was removed while it was partitioned, or its old disk was restored.  The
-version vectors of all other nodes already cover the dots of these writes, so these
-nodes would ignore them.  So the node that has the writes copies them under new dots.
+A node was removed while it was cut off, or its old disk is put back::
+
+    node C      writes key = new during a partition
+    operator    removes C; the others give its write up as lost
+    node A      writes key = newer
+    operator    adds C again
+
+Each write has an id, its dot, which version vectors cover.  To give a write up, the
+other nodes have raised their vectors over its dot.  So they never pull ``new``, and
+would ignore it if C pushed it.  C could write the value again as a client does.  But it
+would then get a new timestamp, and win against ``newer``.
+
+So C copies the version under a new dot, and keeps its value, timestamp and expiry.  The
+copy is concurrent with ``newer``, as the original was.  All nodes keep both as
+siblings, and show ``newer``.  A key that only C has written shows C's value.
+
+``replication/lost_writes.py`` calls ``write`` for each key with such a version, when
+the node hears what was given up (the cuts; see ``records/cuts.py``).  It then calls
+``end``, for the deletes of which no version is left to copy.
+
+The case is ``test_h25_what_was_written_meanwhile_replaces_nothing`` in
+``tests/protocol/test_lost_writes.py``.  All cases:
+``docs/internals/protocol/compaction.md``.
 
 Rules: R3, write; R8, eager push; R10, floor and full join; R28, lost writes;
 R45, eviction.
@@ -25,7 +45,9 @@ class ReturnedWrites:
     """Writes the copies.  Each keeps its value, timestamp and expiry."""
 
     def __init__(self, replica: Replica, rng: random.Random) -> None:
-        """:param rng: draws the fresh actors for the copies."""
+        """
+        :param rng: draws new actors, the identities under which the copies are made.
+        """
         self._replica = replica
         self._rng = rng
         self._writers: dict[tuple[bool, int], Writer] = {}
@@ -45,8 +67,8 @@ class ReturnedWrites:
         replaced.
         """
         applied, copies = self._replica.antichains.applied, list[Version]()
-        # Copy each seal of a bulk seal by itself: the copy of the bulk seal would list
-        # no keys for the change feed.
+        # A bulk seal is one final tombstone for many keys.  Copy it key by key: a copy
+        # of the whole would list no keys for the change feed.
         for bulk in filter(is_bulk, applied(key)):
             for seal in BulkSeal.of(bulk).seals():
                 copies += [] if applied(seal.key) else self._copy(seal.key, (seal,))
@@ -81,7 +103,8 @@ class ReturnedWrites:
 
         Compaction may have left no trace of such a delete here.  So this writes a seal
         (a final tombstone) that replaces nothing, and raises the floor over that seal.
-        The other nodes then need a full join.
+        A node whose vector is below a peer's floor may have missed deletes.  So the
+        other nodes take a full join, which removes the versions that this node lacks.
         """
         replica, writer = self._replica, self._new_writer()
         # Skip a counter: a peer then refuses a push of the seal, and pulls it together

@@ -1,14 +1,32 @@
 """
-The state of a replica as a long step sees it, over many turns of the reactor.
+Keeps a slow transaction or script atomic while the node serves other clients.
 
-The snapshot keeps the former siblings of each key that changes, so it shows one moment.
-A step that writes also locks the keys that it looks up: other steps wait before they
-write these keys.  Its snapshot advances to the present as long as no locked key
-changes.
+A step is one Redis command, script or transaction.  Redis blocks all clients while one
+runs.  Here a long step pauses every few milliseconds, so keys can change under it::
+
+    long step     GET k      "old"
+    over HTTP     k = http
+    long step     GET k      "http": the step has seen two moments
+
+So the step reads through a snapshot.  The snapshot copies nothing at first, and keeps
+the former siblings of each key that changes.  Both reads return ``old``.
+
+That is not enough for a step that writes.  If another Redis client ran ``APPEND k er``
+meanwhile, the step would build on ``old``, and commands would not be linearizable.  So
+such a step also locks the keys that it looks up, and other steps wait before they write
+these keys.  As long as no locked key changes, the snapshot advances to the present.  So
+the step takes effect as if it had run at its end.
 
 Plain HTTP writes, replication and compaction wait for no lock.  If they change a locked
-key, the snapshot stops advancing.  The step is then like a replica in a partition: its
-writes are concurrent with these changes.
+key, as above, the snapshot stops advancing.  The step is then like a replica in a
+partition: its writes are concurrent with these changes.
+
+``requests/local/long_steps.py`` makes one snapshot for each long step.
+``PendingSiblings`` reports each change of a key to ``changing``.
+
+The cases are ``test_plain_http_write`` and ``test_writers_wait`` in
+``tests/resp/test_long_steps.py``.  All cases:
+``docs/internals/protocol/long-steps.md``.
 
 Rules: R7, a pull is one atomic delta; R52, long steps.
 """
@@ -32,8 +50,11 @@ FORMER_BYTES_MAX = 256 * 2**20
 """Limit for the former siblings that a snapshot keeps; above it, the snapshot is
 invalid (``is_void``)."""
 LOADED_BYTES_MAX = 64 * 2**20
-"""The same for those that a burst of writes has left unread.  To load them blocks the
-node for about 0.15 s."""
+"""
+Limit for the former values that a snapshot must load from the store, because a
+burst of writes has replaced them unread.  To load so much blocks the node for about
+0.15 s.
+"""
 
 
 class StepSnapshot:
@@ -74,7 +95,7 @@ class StepSnapshot:
         self.is_void = True
 
     def freeze(self) -> None:
-        """Advance no more, because the step begins to create its versions."""
+        """Stop advancing, because the step begins to create its versions."""
         self.is_fixed = True
 
     def resume(self) -> None:
@@ -138,7 +159,10 @@ class StepSnapshot:
     # Locks.
 
     def lock(self, key: str, *, as_outline: bool = False) -> Antichain:
-        """Return the siblings of a key, and lock it; its rows share the lock."""
+        """
+        Return the siblings of a key, and lock it.  Its rows, the internal keys with the
+        parts of a large value, share the lock.
+        """
         siblings = self.siblings(key, as_outline=as_outline)
         # Stop advancing if the key has changed while a stage held the snapshot back.
         self.is_behind |= self.locks and key in self._former
@@ -154,6 +178,7 @@ class StepSnapshot:
             self.is_behind = self.is_behind or any(map(self.holds, self._former))
 
     def holds(self, key: str) -> bool:
+        """Return whether a key is locked, by its name or by a pattern."""
         if is_internal(key):
             return (head_of(key) if key[0] == ROWS else key) in self._locked
         return key in self._locked or any(test(key) for test in self._patterns.values())

@@ -1,15 +1,32 @@
 """
-Cuts: the record of writes that the cluster has given up as lost, because no member had
-them.
+Records which writes the cluster has given up as lost, in case they turn up again.
 
-A node's version vector covers such writes as if they had been overwritten.  The *cut*
-of their actor is the last counter before them.
+Node C takes a write during a partition, and then its disk is replaced::
 
-Invariant: a node that knows a cut has no version above it.  If a node hears of a cut
-while it has such versions, they were not lost.  It then writes them again, under other
-dots, before it adopts the cut.  A node accepts versions only from nodes that know the
-same cuts: any other node may have given up versions that are here, and its later writes
-would replace them.
+    all nodes    key = old
+    node C       key = new, and no other node gets this write
+
+The client's causal payload names that write, so its reads would be marked as stale for
+ever.  The replicas therefore give the write up: they raise their version vectors over
+it, as if it had been overwritten.  But that alone is not enough.  If the operator puts
+the old disk back, C shows ``new`` and the others ``old``.  Their vectors all cover the
+write, so gossip would never send it.
+
+So the replicas also store a cut: the last counter of C's actor (the identity under
+which it numbered its writes) before the lost ones.  C hears of the cut, and finds a
+version above it.  It writes that version again under a new id (``returned_writes.py``),
+and only then adopts the cut.  All nodes show ``new``.
+
+Invariant: a node that has adopted a cut has no version above it.  A node accepts
+versions only from nodes with the same cuts.  Any other node may have given up versions
+that are here, and its later writes would replace them unseen.
+
+``replication/lost_writes.py`` decides when to give up, and passes on the cuts of peers
+to ``Cuts.hear``.  ``Replica`` asks ``may_apply`` before it applies pulled writes.
+
+The case is ``test_h22_the_old_disk_is_put_back`` in
+``tests/protocol/test_lost_writes.py``.  All cases:
+``docs/internals/protocol/compaction.md``.
 
 Rule: R28, lost writes.
 """
@@ -50,6 +67,13 @@ def cuts_id(cuts: VersionVector) -> int:
 class Cuts:
     """
     The cuts that one replica has adopted (``known``), and the cuts it has heard of.
+
+    Here a replica has five writes of the actor C, and gives up the sixth:
+
+    >>> cuts = Cuts(on_change=lambda: None)
+    >>> cuts.give_up({"C": 6}, vv={"C": 5})
+    >>> cuts.known, cuts.above(("C", 5)), cuts.above(("C", 6))
+    ({'C': 5}, False, True)
     """
 
     def __init__(self, on_change: Callable[[], None]) -> None:

@@ -1,10 +1,12 @@
 """
 Deduplication of retries: remembers executed write requests by their id.
 
-A node learns of a request by executing it, or together with its writes: from a push or
-a delta.  It forgets all of them when its process ends.
+A retry may reach another replica than the first try did, as after a failover.  If that
+replica executed it again, it could undo a later write.  So a node learns of a request
+by executing it, or together with its writes, which a peer pushes or the node pulls.  It
+forgets all requests when its process ends.
 
-A node also indexes a request by the dot of its first version, unless it has only
+A node also indexes a request by the dot (the id) of its first write, unless it has only
 forwarded the request.  Invariant: the node has the versions of each request in this
 index, or versions that replaced them.  Only these requests are sent to peers.
 

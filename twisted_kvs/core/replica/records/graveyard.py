@@ -1,15 +1,18 @@
 """
 The graveyard: compacted deletes that a store remembers for the change feed.
 
-Compaction replaces a tombstone by a seal, and finally drops the seal, too.  A
-reader of the feed that was away meanwhile would keep the deleted value for ever.  So
-the store keeps the dot and the key of each dropped seal, which is a *grave*, and the
-feed reports it like a version.
+Compaction replaces a tombstone by a final one, a seal, and then drops the seal, too.
+Take a reader of the feed that has copied the keys ``b`` and ``c``, and is away while
+``b`` is deleted and compacted.  It would keep ``b`` for ever.  So the store keeps the
+dot (the id of the write) and the key of each dropped seal.  That pair is a grave, and
+the feed reports it like a version.  The test of this case is
+``test_deletion_is_reported_after_it_was_compacted`` in
+``tests/core/queries/test_feed.py``.
 
 ``Graveyard.horizon`` is the version vector above which the graves are complete: a
-reader whose checkpoint covers it misses no deletion.  The horizon rises to the
-replica's floor if there are too many graves, or if keys were removed without a
-grave.
+reader whose checkpoint covers it misses no deletion, and any other reader starts over.
+If there are too many graves, or if keys were removed without a grave, the horizon rises
+to the replica's floor, the vector that covers all compacted deletes.
 
 Invariant: graves are removed one commit after ``horizon`` has risen above them.  The
 store may show a commit before the node knows that it is durable, and until then the

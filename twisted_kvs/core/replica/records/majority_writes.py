@@ -1,8 +1,9 @@
 """
 Tracks which of the writes that a replica has stored are writes of majority keys.
 
-A vote names only these writes.  So the next primary need not have the writes of other
-keys.
+A primary of majority keys must first have the writes that the members name in their
+votes.  A vote names only the writes that are tracked here.  So the next primary need
+not wait for the writes of other keys.
 
 Rule: R53, majority keys.
 """
@@ -24,6 +25,7 @@ class MajorityWrites(NamedTuple):
 
     keys: Container[str]
     patterns_mark: int
+    """A checksum of the configured patterns of majority keys."""
 
     def _covering(self, state: ReplicaState) -> WireVector:
         """

@@ -17,6 +17,7 @@ from zlib import crc32
 READS_MAX = 250_000
 """Limit for the keys whose last read a node remembers; they take about 25 MB."""
 KEYS_MAX = 20_000
+"""Limit for the size of ``RecentReads.keys``."""
 
 
 class ReadTimes:
@@ -49,7 +50,9 @@ class RecentReads:
         self.known = ReadTimes(READS_MAX)
         self._local_reads: dict[int, int] = {}
         self.keys: dict[str, None] | None = None
-        """Unless None, collects the keys that are read at this node."""
+        """Unless None, collects the keys that are read at this node.  While a replica
+        is away, ``eviction/renewals.py`` renews them, so that they survive its
+        evictions."""
 
     @property
     def collects(self) -> bool:

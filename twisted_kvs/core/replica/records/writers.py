@@ -1,11 +1,31 @@
 """
-The actors under which one process writes.
+Keeps one client's session from making another client's write erase a value unseen.
 
-Each write of an actor causally follows the actor's previous write, and so everything
-that the previous write followed.  If a client's causal payload names writes that are
-missing here, the client's writes must follow these missing writes.  They get a second
-actor.  Otherwise all later writes, also from other clients, would follow the missing
-writes, and replace them without a trace.
+A node numbers its writes under an identity, an actor.  Each write has a past, the
+version vector of all that it comes after, and it replaces the versions of its key in
+that past.  A write comes after the previous write of its actor, and so after the whole
+past of that write.  Now node B lacks a write of node A::
+
+    Ann, at A    writes k
+    Ann, at B    writes x; her causal payload names her write of k
+    Bob, at B    writes k, and has never seen Ann's value
+
+Ann's ``x`` must come after her ``k``.  If B had one actor, Bob's write would come after
+``x``, and so after Ann's ``k``.  It would replace her value without a trace, although
+the two writes are concurrent.  B cannot wait for the missing write, because A may be
+cut off.  Nor can it leave that write out of the past of ``x``: a reader of ``x`` must
+find ``k``.
+
+So each process has two actors.  A write whose past names missing writes gets the second
+one, as ``x`` does.  All others get the first, as Bob's does, and both values of ``k``
+stay as siblings.  One limit remains: a write of the second actor also comes after the
+missing writes that earlier clients have named.
+
+``Replica.put_together`` and the replica's other writes call ``Writers.begin`` to choose
+the actor, and ``Writer.mint`` to create each version.
+
+The case is ``test_what_one_client_names_counts_for_its_own_writes_only`` in
+``tests/core/replica/test_replica.py``.  See ``docs/internals/protocol/replication.md``.
 
 Rules: R1, identity; R3, write; R21, batches; R28, lost writes; R52, long steps.
 """
@@ -37,7 +57,17 @@ weeks; the limit frees the space if it never returns."""
 
 @dataclass(slots=True)
 class Writer:
-    """Creates (mints) versions under one actor, with consecutive counters."""
+    """
+    Creates (mints) versions under one actor, with consecutive counters.
+
+    The pair of actor and counter is the dot of a version, its unique id.  Here B's
+    second actor writes Ann's ``x``, after the first write of A:
+
+    >>> second = Writer("B2", after_missing=True)
+    >>> x = second.mint(("x", b"1", 0), ts=100, past={"A": 1})
+    >>> x.dot, x.past, second.upto
+    (('B2', 1), {'A': 1}, {'A': 1, 'B2': 1})
+    """
 
     actor: Actor
     counter: int = 0
@@ -88,7 +118,10 @@ class Writers:
     """
 
     def __init__(self, name: Name, rng: random.Random) -> None:
-        """Draw a new incarnation."""
+        """
+        Draw a new incarnation, the random part of the actors' names.  So no dot is used
+        twice, even if an earlier process has lost its last writes.
+        """
         drawn = make_actor(name, rng.getrandbits(INCARNATION_BITS))
         self.first, self.second, *self.spare = map(Writer, all_actors(drawn))
         self.second.after_missing = True
