@@ -1,0 +1,57 @@
+"""Each library that the project imports is named in setup.cfg."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Iterable
+from configparser import ConfigParser
+from pathlib import Path
+
+from packaging.utils import canonicalize_name
+from twisted.trial.unittest import SynchronousTestCase
+
+PROJECT = Path(__file__).parent.parent
+IMPORT = re.compile(r"(?m)^ *(?:from (\w+)[\w.]* import |import (\w+)[\w.]*(?:$| as ))")
+OUR_PACKAGES = {"bench", "tests", "twisted_kvs"}
+DISTRIBUTIONS = {"OpenSSL": "pyOpenSSL", "yaml": "PyYAML", "zope": "zope.interface"}
+"""The libraries whose modules have another name."""
+
+
+def undeclared(paths: Iterable[Path], *extras: str) -> set[str]:
+    """Return the imported libraries that neither the package nor these extras need."""
+    config = ConfigParser()
+    config.read(PROJECT / "setup.cfg", "utf-8")
+    lists = [config["options"]["install_requires"]]
+    lists += [config["options.extras_require"][extra] for extra in extras]
+    declared = set(
+        map(canonicalize_name, re.findall(r"(?m)^[\w.-]+", "\n".join(lists)))
+    )
+    imported = {
+        "".join(found) for path in paths for found in IMPORT.findall(path.read_text())
+    }
+    return {
+        name
+        for name in imported - sys.stdlib_module_names - OUR_PACKAGES
+        if canonicalize_name(DISTRIBUTIONS.get(name, name)) not in declared
+    }
+
+
+def modules_in(*folders: str) -> set[Path]:
+    """Return the paths of all modules in some folders of the project."""
+    return {path for folder in folders for path in (PROJECT / folder).rglob("*.py")}
+
+
+class DependencyTests(SynchronousTestCase):
+    """A library that only another library brings may be gone in its next release."""
+
+    def test_the_package_needs_no_extra(self) -> None:
+        self.assertEqual(undeclared(modules_in("twisted_kvs", "twisted")), set())
+
+    def test_the_tools_need_only_the_extras(self) -> None:
+        """The applications in tests/apps have their own list and venv."""
+        paths = modules_in(".ci", "bench", "docs", "tests") - modules_in("tests/apps")
+        self.assertEqual(undeclared(paths, "test", "dev", "docs", "deploy"), set())
+
+    def test_an_undeclared_library_is_found(self) -> None:
+        self.assertEqual(undeclared([Path(__file__)]), {"packaging"})
