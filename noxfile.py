@@ -71,6 +71,7 @@ SERVERS = (
 )
 REDIS_8 = "redis-server=8.8.0"
 HELM = "kubernetes-helm=4.2.0"
+ACTIONLINT = "actionlint=1.7.12"
 KUBERNETES = ("kubernetes-server=1.34.3", "kubernetes-client=1.34.3", "coredns=1.8.4")
 AS_ROOT = () if os.getuid() == 0 else ("sudo", "-n")
 TRIAL = ("-m", "twisted.trial", "--random=0")
@@ -474,7 +475,10 @@ def image(session: nox.Session) -> None:
 
 @with_tools
 def manifests(session: nox.Session) -> None:
-    """Check what is in deploy/ and compose.yaml against their schemas."""
+    """Check deploy/, compose.yaml and the GitHub workflow against their schemas."""
+    if not which("actionlint"):
+        install_programs(session, "actionlint", ACTIONLINT)
+    session.run("actionlint", *Path(".github/workflows").glob("*.yml"))
     if not which("helm"):
         install_programs(session, "helm", HELM)
     session.run(PYTHON, ".ci/check_deploy.py")

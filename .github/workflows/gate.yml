@@ -1,0 +1,53 @@
+# Runs the gate, .ci/run, for each push and pull request, also in a fork.
+name: gate
+
+on:
+  push:
+    branches: ["**"]
+  pull_request:
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  gate:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    # The gate installs Debian's packages, some of which Ubuntu has only as snaps.
+    container:
+      image: debian:12
+      # The tests reach their containers at 127.0.0.1, so the Docker engine runs in here.
+      options: --privileged --init --shm-size=4g
+      volumes:
+        - /var/lib/docker
+    steps:
+      - name: Install git and Docker
+        run: |
+          apt-get update -q
+          apt-get install -q -y bzip2 ca-certificates curl docker.io git
+      - name: Start Docker
+        run: |
+          setsid dockerd >/var/log/dockerd.log 2>&1 &
+          timeout 60 sh -c 'until docker version >/dev/null 2>&1; do sleep 1; done'
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      # The checkout belongs to the runner's user, and the gate runs as root.
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # The gate gets Helm and actionlint from conda-forge.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: .ci/run
+      - name: Keep the output of each part
+        if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: results
+          path: .nox/results
+          include-hidden-files: true
