@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import runpy
 import sys
 from configparser import ConfigParser
 from pathlib import Path
@@ -10,7 +11,7 @@ from pathlib import Path
 RELATIVE_LINK = re.compile(r"(!?)\[([^]]+)\]\((?!\w+:)([^)]+)\)")
 
 
-def describe(readme: str, metadata: str) -> str:
+def describe(readme: str, metadata: str, version: str) -> str:
     """
     Return the README for readers who do not have the repository, as on PyPI.
 
@@ -27,7 +28,7 @@ def describe(readme: str, metadata: str) -> str:
         if source is None:
             return "" if image else text
         kind = "raw" if image else "blob"
-        return f"{image}[{text}]({source[1]}/{kind}/v{fields['version']}/{path})"
+        return f"{image}[{text}]({source[1]}/{kind}/v{version}/{path})"
 
     readme = readme.replace("In a checkout, this", "This")
     readme = readme.replace("pip install . ", f"pip install {fields['name']} ")
@@ -42,7 +43,9 @@ if __name__ == "__main__":
 
     setup(
         long_description=describe(
-            Path("README.md").read_text("utf-8"), Path("setup.cfg").read_text("utf-8")
+            Path("README.md").read_text("utf-8"),
+            Path("setup.cfg").read_text("utf-8"),
+            runpy.run_path("twisted_kvs/core/release.py")["RELEASE"],
         ),
         long_description_content_type="text/markdown",
     )

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import runpy
-from configparser import ConfigParser
 from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -18,22 +17,18 @@ README = (
     "![A\npicture](docs/a.svg)[A](docs/a.md#b) [B](https://b.example)\n"
     "In a checkout, this:\npip install . &&"
 )
-METADATA = "[metadata]\nname = kvs\nversion = 1.2\n"
+METADATA = "[metadata]\nname = kvs\n"
 
 
 class ReleaseTests(SynchronousTestCase):
     """There is one version, and the page on PyPI has no dead links."""
 
     def test_version(self) -> None:
-        """Program, image, chart and changelog name it, the latter with its formats."""
-        config = ConfigParser()
-        config.read(PROJECT / "setup.cfg", "utf-8")
-        version = config["metadata"]["version"]
-        self.assertEqual(RELEASE, version)
+        """Image, chart and changelog cannot read ``RELEASE``, so they repeat it."""
         dockerfile = (PROJECT / "Dockerfile").read_text("utf-8")
-        self.assertEqual(re.findall(r"^ARG VERSION=(.+)", dockerfile, re.M), [version])
+        self.assertEqual(re.findall(r"^ARG VERSION=(.+)", dockerfile, re.M), [RELEASE])
         chart = (PROJECT / "deploy/chart/Chart.yaml").read_text("utf-8")
-        self.assertIn(f"\nversion: {version}\nappVersion: {version}\n", chart)
+        self.assertIn(f"\nversion: {RELEASE}\nappVersion: {RELEASE}\n", chart)
         changelog = (PROJECT / "CHANGELOG.md").read_text("utf-8")
         released = re.findall(
             r"^## (\S+) \((?:\d{4}-\d\d-\d\d|unreleased)\)\n\n(Protocol .+?)\.",
@@ -41,17 +36,17 @@ class ReleaseTests(SynchronousTestCase):
             re.M,
         )
         formats = f"Protocol version {PROTOCOL_VERSION}, store format {STORE_FORMAT}"
-        self.assertEqual(released[:1], [(version, formats)])
+        self.assertEqual(released[:1], [(RELEASE, formats)])
 
     def test_description(self) -> None:
         """Relative links become absolute, or text as long as there is no address."""
         describe = runpy.run_path(str(PROJECT / "setup.py"))["describe"]
         rest = "[B](https://b.example)\nThis:\npip install kvs &&"
-        self.assertEqual(describe(README, METADATA), f"A {rest}")
+        self.assertEqual(describe(README, METADATA, "1.2"), f"A {rest}")
         urls = "project_urls =\n    Docs = https://d.example\n    Source = https://s.example/x/\n"
         at = "https://s.example/x"
         self.assertEqual(
-            describe(README, METADATA + urls),
+            describe(README, METADATA + urls, "1.2"),
             f"![A\npicture]({at}/raw/v1.2/docs/a.svg)"
             f"[A]({at}/blob/v1.2/docs/a.md#b) {rest}",
         )
