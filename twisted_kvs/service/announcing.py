@@ -1,5 +1,5 @@
 """
-The address that a node announces to Redis clients (R23), and the addresses that its log
+The address that a node announces to Redis clients, and the addresses that its log
 shows.
 
 Rule: R23, the primary.

@@ -1,5 +1,5 @@
 """
-Diagnose members that seem dead because they have another ``KVS_GROUPS`` (G8).
+Diagnose members that seem dead because they have another ``KVS_GROUPS``.
 
 Machines with different numbers of groups cannot read each other's messages, which looks
 like a wrong secret or a closed port.  But the public port of each machine reports its

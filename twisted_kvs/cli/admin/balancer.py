@@ -1,5 +1,5 @@
 """
-Moves replicas between machines for ``kvs balance``, ``add`` and ``remove`` (G9).
+Moves replicas between machines for ``kvs balance``, ``add`` and ``remove``.
 
 ``placement`` plans the moves; this module carries them out through the public port of
 one machine.  A node without groups counts as a machine with one group.

@@ -1,5 +1,5 @@
 """
-Plans replica moves, so that all machines hold about equally many groups (G9).
+Plans replica moves, so that all machines hold about equally many groups.
 
 A group's replicas are the first K members of its view, and a view is changed only by
 putting one member last.  A site without any of the first K members has an extra
@@ -93,7 +93,7 @@ def plan(
 
 def replicas_of(view: Sequence[str], k: int, sites: Mapping[str, str]) -> set[str]:
     """
-    Return the replicas of a group while all its members are alive (R39).
+    Return the replicas of a group while all its members are alive.
 
     :param sites: the site of each member that has one.
     """

@@ -1,5 +1,5 @@
 """
-Route a request straight to the port of its key's group; no I/O (G2).
+Route a request straight to the port of its key's group; no I/O.
 
 Each group has its own port, but every port answers for all keys, so a wrong choice only
 costs time.

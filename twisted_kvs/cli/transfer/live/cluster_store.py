@@ -99,7 +99,7 @@ class ClusterStore:
 
     def delivered(self, key: Key, group: bytes, last: int) -> int:
         # Ask the node: an entry of another site may have arrived late, with an id below
-        # the last delivered id (R50).  This cursor names the consumer group, and a
+        # the last delivered id.  This cursor names the consumer group, and a
         # point after its pending entries.
         after_pending = b"p" + b"\xff" * ID_BYTES
         cursor = b":".join(
