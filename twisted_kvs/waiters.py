@@ -27,7 +27,7 @@ class Waiters(Generic[_T]):
 
     def wake(self, result: _T) -> None:
         """
-        Give ``result`` to all who still wait, the oldest first.
+        Fire the Deferred of each waiting caller with ``result``, the oldest first.
 
         A caller that begins to wait meanwhile is left for the next ``wake``.
         """

@@ -16,9 +16,10 @@ from typing import BinaryIO, TextIO
 import click
 
 _CONTROL = re.compile(
-    # All but tabs and line ends.  A lone carriage return would overwrite its line.
+    # All control characters but tabs and line ends.  A lone carriage return would
+    # overwrite its line.
     r"(?!\r\n)[\x00-\x08\x0b-\x1f\x7f-\x9f"
-    # These reorder the text that follows.
+    # Unicode's bidirectional controls, which reorder the text that follows.
     r"\u202a-\u202e\u2066-\u2069]"
 )
 

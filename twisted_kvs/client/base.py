@@ -49,12 +49,13 @@ class _BaseClient(Generic[_Connection, _Semaphore]):
             are then asked over TLS.  By default ``KVS_CA``; empty uses no file.
         :param payload: continue after this causal payload.
         :param timeout_s: time limit for a call with all its retries.
-        :param parse_number: returns the number that a text in an answer stands for;
-            None: an ``int``, or a ``float``, which may have fewer digits.
-        :param raise_unknown: raise ``NoReplicaReached`` where the nodes that answer may
-            lack data, instead of returning that there is no value, or a part of a list.
+        :param parse_number: converts the text of each JSON number in an answer.  By
+            default it becomes an ``int``, or a ``float``, which may lose digits.
+        :param raise_unknown: raise ``NoReplicaReached`` if the nodes that answer may
+            lack data.  By default, a read then finds no value, and a listing may be
+            incomplete.
         :param db: the number of a database of Redis clients.  With it, keys may be any
-            bytes; in a ``str``, lone surrogates stand for those that are no UTF-8.
+            bytes; in a ``str``, lone surrogates stand for bytes that are not UTF-8.
         """
         if token is None:
             token = env_variable("KVS_TOKEN")

@@ -112,7 +112,7 @@ class Mirror(Mapping[str, Value]):
 
     def update(self) -> StreamActions[None]:
         """
-        Wait until the feed confirms the content or has complete changes; apply them.
+        Wait until the change feed has caught up, and apply its changes, if any.
 
         :raises KVSError: if the nodes refuse, and the mirror has no content yet.
         """

@@ -47,8 +47,10 @@ ASK_TIMEOUT_S = 3.0
 """Timeout for asking a machine for its number of groups.  The machine waits for each of
 its processes before it answers."""
 ADDING_TIMEOUT_S = 0.5
-"""Timeout for asking a node that could not be added for its number of groups.
-``update_view`` has one second, and this much remains after its probe."""
+"""
+Timeout for asking a node for its number of groups after adding it has failed.
+``update_view`` must answer within one second, and this much remains after its probe.
+"""
 ANSWER_BYTES_MAX = 4096
 
 _HEADER = re.compile(rb"\r\nKVS-Groups: ([0-9]{1,2});", re.IGNORECASE)

@@ -44,8 +44,8 @@ def where(environment: Mapping[str, str]) -> tuple[str, int]:
         if port or scheme:
             default_port = 443 if scheme == "https" else 80
             return _reachable(host.strip("[]*")), int(port or default_port)
-    # Else the node listens on IPPORT's own address if that is a loopback address, else
-    # on all addresses.
+    # KVS_LISTEN names no address.  The node then listens on the address in IPPORT if
+    # that is a loopback address, and otherwise on all addresses.
     host, _, port = environment.get("IPPORT", "").strip(_AROUND).rpartition(":")
     if not host.startswith("127."):
         host = "localhost"

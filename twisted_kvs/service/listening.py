@@ -70,7 +70,8 @@ def find_endpoint(configuration: Configuration, reactor: IReactorCore) -> str:
     """
     Return the Twisted endpoint for the HTTP port, and check that it can be used.
 
-    After the fork, a daemon could report the problem only in its log.
+    The check comes before a daemon forks.  After that, it could report a problem only
+    in its log.
 
     :raises BadConfiguration: with one line, if it cannot be used.
     """

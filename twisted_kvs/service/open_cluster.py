@@ -9,8 +9,9 @@ without authentication before, or another member does so now.  Second, no member
 answers asks for a token.  So an empty data directory alone never turns authentication
 off.
 
-Limit: a node can open by mistake if it was down, or ran an earlier release, for as long
-as the cluster had the file, and if it reaches no member that still has it.
+Limit: a node can miss that the cluster has had the file, if it was down or ran an
+earlier release all that time.  If it then reaches no member that still has the file, it
+starts without authentication by mistake.
 """
 
 from __future__ import annotations

@@ -19,7 +19,11 @@ from .configuration.variables import IN_CONTAINER
 def start_warnings(
     configuration: Configuration, listen: str, certificates: Certificates | None
 ) -> list[str]:
-    """:param listen: the endpoint of the HTTP port."""
+    """
+    Return the warnings that apply to a node's configuration.
+
+    :param listen: the endpoint of the HTTP port.
+    """
     settings, secrets, usual = configuration.settings, configuration.secrets, Settings()
     is_local = is_loopback(configuration.me) and "interface=" in listen
     in_memory = configuration.directory is None
@@ -97,7 +101,8 @@ def start_warnings(
             "replicas can take longer to agree than the guarantees say",
         ),
         (
-            # A warning, because this level also drops the lines of unused settings.
+            # This is not in ``unused_settings.py``, whose lines have the level info and
+            # would be dropped, too.
             configuration.log.requests
             and configuration.log.level not in ("debug", "info"),
             "KVS_LOG_REQUESTS has no effect, because requests are logged at the level "

@@ -72,7 +72,7 @@ def update_view(
     try:
         return client.ask("PUT", path, {"ip_port": node})
     except Unanswered as error:
-        # Replace the client's advice, which is to read a key.
+        # Replace the client's advice to read the key: this request has no key.
         cause = str(error).partition(": ")[2]
         raise Unanswered(
             f"the view may or may not have changed: {cause}; repeat the command"
@@ -228,8 +228,9 @@ def _plan(groups: Sequence[NodeStatus], leaving: str | None) -> list[ReplicaMove
 
 def _is_idle(groups: Sequence[NodeStatus], name: str) -> bool:
     """
-    Whether a member is a replica of no group, all groups have the same members, and no
-    move is planned.
+    Whether a member has no replica to hand over, and no other replica has to move.
+
+    The views of all groups must also have the same members.
     """
     is_replica = any(name in one.replicas for one in groups)
     has_same_members = all({*one.view} == {*groups[0].view} for one in groups)

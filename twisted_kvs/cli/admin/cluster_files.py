@@ -238,7 +238,8 @@ class ClusterFiles:
 
     def _generate(self, path: Path, content: bytes) -> None:
         """
-        Write a file, unless it is current, or no longer begins with ``GENERATED``.
+        Write a generated file, unless it is up to date, or the operator has removed the
+        mark ``GENERATED`` from its beginning.
         """
         old = path.read_bytes() if path.exists() else GENERATED
         if old != content and old.startswith(GENERATED):
@@ -280,7 +281,7 @@ class ClusterFiles:
 
     def balancers(self) -> list[Path]:
         """
-        Return the HAProxy files for Redis clients; empty if they need no balancer.
+        Return the HAProxy files that balance Redis clients; empty if none is of use.
         """
         pems = [path.read_bytes() for path in self.copies_of(NODE_CERT)]
         # Check the certificates: an operator's own CA may exclude HAProxy's address.
@@ -476,7 +477,9 @@ class ClusterFiles:
 
     def issue(self, name: str, rights: Sequence[str]) -> tuple[AccessToken, str]:
         """
-        Return an access token that lasts as long as a new certificate, and its text.
+        Issue an access token that lasts as long as a new certificate.
+
+        :returns: the token, and its signed text.
         """
         text = decode(self._original(AUTH))
         auth = parse_auth_file(text)

@@ -58,8 +58,10 @@ class ClusterPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def seeds_of(self, founder: Name, nodes: Sequence[Name]) -> list[Name]:
         """
-        Return a founder's seeds, the nodes that it asks after the loss of its disk.
-        It needs no seeds as long as ``VIEW`` names all nodes.
+        Return a founder's seeds: the nodes that it asks to add it if it loses its disk.
+
+        A founder is a node in ``VIEW``.  It needs no seeds as long as ``VIEW`` names
+        all nodes.
         """
         has_grown = not {*nodes} <= {*self.view}
         return [node for node in nodes if has_grown and node != founder]

@@ -1,8 +1,9 @@
 """
 The output of ``kvs link ls``, ``set`` and ``rm``.
 
-A thousand shops mostly have the same changes and reasons, apart from their own names.
-So each such text is shown once, with the shops that have it.
+These commands report for each shop what has changed, or why its link is behind.  Among
+a thousand shops, most of these texts differ only in the shop's name.  So each text is
+shown once, with the shops that have it.
 """
 
 from __future__ import annotations
@@ -22,7 +23,9 @@ NAMES_MAX = 3
 
 
 def shop_lines(links: Sequence[Fields], now: float) -> Iterator[str]:
-    """Yield a table of some links, and their reasons; for one link also its rules."""
+    """
+    Yield a table of links, then why any of them is not live; for one link, its rules.
+    """
     heading = "NAME", "STATE", "LAG", "WAITING", "BYTES", "RELEASE", "SETUP"
     yield aligned([heading, *(_row(link, now) for link in links)])
     yield ""
@@ -71,7 +74,12 @@ def _details(link: Fields, now: float) -> Iterator[str]:
 
 
 def grouped(texts: Mapping[str, Iterable[str]]) -> Iterator[str]:
-    """Yield each of the texts of some shops once, after the names of its shops."""
+    """
+    Yield one line for each distinct text, after the names of the shops that have it.
+
+    :param texts: the texts of each shop.  Texts that differ only in the shop's name
+        count as one.
+    """
     groups = defaultdict[str, dict[str, str]](dict)
     pairs = [(shop, text) for shop, own in texts.items() for text in own]
     counts = Counter(text for _, text in pairs)
@@ -86,7 +94,7 @@ def grouped(texts: Mapping[str, Iterable[str]]) -> Iterator[str]:
 
 
 def _for_any_shop(text: str, shop: str) -> str:
-    """Return a text with the placeholder wherever the shop's name is a whole word."""
+    """Replace the shop's name in a text by ``SHOP``, wherever it is a whole word."""
     return re.sub(r"[\w.@-]+", lambda word: SHOP if word[0] == shop else word[0], text)
 
 

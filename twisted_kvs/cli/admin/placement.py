@@ -72,7 +72,8 @@ def plan(
         old = (
             leaving if leaving and any(leaving in one for one in replicas) else fullest
         )
-        # A machine that has fewer groups than another lacks one of the other's groups.
+        # A machine with fewer groups than ``old`` always lacks one of the groups of
+        # ``old``, so an uneven load always leaves a move.
         choices = [
             (load[new], new, group)
             for group, current in enumerate(replicas)
@@ -93,7 +94,8 @@ def plan(
 
 def replicas_of(view: Sequence[str], k: int, sites: Mapping[str, str]) -> set[str]:
     """
-    Return the replicas of a group while all its members are alive.
+    Return the replicas of a group while all its members are alive: the first K
+    members of the view, and the first member of each site.
 
     :param sites: the site of each member that has one.
     """

@@ -51,7 +51,7 @@ def incr(
     """
     Add N, or 1, to the counter KEY, and print the sum.
 
-    What is added on both sides of a partition is all there afterwards.
+    The increments of both sides of a partition add up when it heals.
     """
     if not _NUMBER.fullmatch(n):
         raise BadInput(f"got {n[:40]!r} as N, expected a number such as 5, -1 or 0.5")

@@ -137,7 +137,9 @@ def add(
 
 
 def _shops(names: Iterable[str], rules: Sequence[Rule]) -> list[LinkRules]:
-    """Return the rules of each shop; raise unless head office can take them all."""
+    """
+    Return the rules of each shop; raise if they are invalid, or two shops share keys.
+    """
     from twisted_kvs.links.fleet.overlaps import claims_of, overlaps
 
     shops = []
@@ -208,7 +210,9 @@ def _missing_names(
 
 
 class _Cluster(NamedTuple):
-    """What ``kvs init`` has made for head office."""
+    """
+    The nodes, CA file and certificates that ``kvs init`` has made for head office.
+    """
 
     nodes: tuple[str, ...] = ()
     ca: str | None = None
@@ -216,7 +220,7 @@ class _Cluster(NamedTuple):
 
 
 def _cluster_of(auth_file: str) -> _Cluster:
-    """Return the cluster, which is empty unless ``kvs init`` has made the auth file."""
+    """Read the files of ``kvs init`` beside the auth file; empty if there are none."""
     from twisted_kvs.cli.admin.cluster_files import ClusterFiles
     from twisted_kvs.cli.admin.cluster_plan import CA_CERT, NODE_CERT, PLAN
 

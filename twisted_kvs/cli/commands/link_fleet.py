@@ -210,7 +210,8 @@ def _has_state(link: Fields, state: str) -> bool:
 
 
 def _is_outdated(link: Fields) -> bool:
-    # A shop knows only what keeps it from following the setup that it has heard of.
+    # A shop cannot know whether head office has a newer setup.  It knows only why it
+    # does not follow the last setup that it has received.
     return link["setup"] not in ("latest", None) or bool(link["setup_reason"])
 
 
@@ -258,7 +259,11 @@ def rm(
 
 
 def _check_none_connected(client: Client) -> None:
-    """Refuse what was meant for a test node, if the real head office has answered."""
+    """
+    Refuse to remove all shops while any is connected.
+
+    The command may be meant for a test node, and have reached the real head office.
+    """
     links: Any = client.ask("GET", "/kvs/links")["links"]
     if names := [
         s["name"] for s in links if s["end"] == "office" and s["state"] != "cut"

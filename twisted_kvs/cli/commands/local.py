@@ -23,7 +23,10 @@ DEMO_REPLICAS = 3
 DEMO_SHOPS = 2
 NODES_MAX = 16
 SHRINK_MINUTES = 3
-"""Enough for a small history, and little beside a search of half an hour."""
+"""
+How long the simulator looks for a shorter history after a failure, by default.  This
+is enough for a small history, and adds little to a search of half an hour.
+"""
 
 
 @click.command()

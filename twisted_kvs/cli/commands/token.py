@@ -157,8 +157,8 @@ def revoke(which: str, auth_file: str) -> None:
     """
     Revoke one access token, or all tokens with a name, such as that of a shop.
 
-    The file of a shop, given as "$(cat shop37.link)", takes the shop's older files with
-    it.
+    If you revoke the file of a shop, given as "$(cat shop37.link)", the shop's older
+    files are revoked, too.
 
     This adds a line to the auth file, and to the copies that kvs init has made beside
     it.  No node is contacted.  A node refuses the token within seconds after its own
@@ -235,8 +235,9 @@ def _add_revocations(path: Path, entries: Mapping[str, str]) -> None:
         fcntl.flock(file, fcntl.LOCK_EX)
         old = read_bytes(str(path))
         auth = parse_auth_file(decode(old))
-        # Add the line despite a mistyped revocation: such a line revokes nothing
-        # at an older node, and the operator is to delete it.
+        # If the file has a mistyped revocation, add even an entry that counts as
+        # revoked.  An older node ignores the mistyped line, and the operator is to
+        # delete it.
         lines = [
             f"revoked {entry}  # {comment}\n"
             for entry, comment in entries.items()

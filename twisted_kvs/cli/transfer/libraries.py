@@ -41,8 +41,9 @@ def library_changes(
     source: Store, target: Store, database: int | None
 ) -> list[Library]:
     """
-    Return the libraries that a target must load, and without code those that it must
-    delete.
+    Return the libraries that a target must load or delete to equal its source.
+
+    A library to delete has no code.
 
     :param database: the only database that is copied.  The target then keeps its other
         libraries, since they may belong to other applications.

@@ -16,7 +16,7 @@ from .loads.migration import LeftOut
 from .redis_connection import Words
 
 Key: TypeAlias = tuple[int, bytes]
-"""A database and a name."""
+"""A key: the number of its database, and its name."""
 
 
 class SourceLost(KVSError):

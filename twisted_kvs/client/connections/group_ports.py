@@ -1,8 +1,8 @@
 """
 Route a request straight to the port of its key's group; no I/O.
 
-Each group has its own port, but every port answers for all keys, so a wrong choice only
-costs time.
+Each group (shard) has its own process and port on a machine.  Every port answers for
+all keys, and relays a request for another group, so a wrong choice only costs time.
 
 Invariant: the client sends a request or an access token to the port of a group only if
 two things hold.  It knows the machine by its name, and the port has answered a probe

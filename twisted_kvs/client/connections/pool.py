@@ -54,7 +54,7 @@ class Pool(Generic[_C]):
             try:
                 connection, since = idle.pop()
             except IndexError:
-                # Another thread was faster.
+                # Another thread has taken the last connection.
                 break
             if now - since < IDLE_S and connection.is_open():
                 return connection

@@ -64,7 +64,10 @@ def update(
 def _read_versions(
     session: Session, key: Text, until: float
 ) -> Actions[tuple[Session, Versions]]:
-    """Read all versions; also return the session whose write replaces exactly them."""
+    """
+    Read all versions of a key.  Also return a session that has seen these versions and
+    no others, so that its write replaces exactly them.
+    """
     sent = session.payload
     scoped = session.with_deadline(sent, until)
     versions = yield from calls.versions(scoped, key, None)

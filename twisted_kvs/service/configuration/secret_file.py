@@ -105,7 +105,8 @@ def _find_last_used(secrets: dict[bytes, int], directory: Path) -> bytes | None:
     Return the first secret whose fingerprint is recorded by a store in ``directory``.
     """
     stored = set()
-    # Read all stores: a start with groups may end when only some have a new secret.
+    # Read the store of each group: a start may have ended after only some of them had
+    # recorded a new secret.
     for path in chain(*map(directory.glob, (IDENTITY_FILE, f"*/*/{IDENTITY_FILE}"))):
         # Skip a damaged or unreadable store; the node reports it when it opens it.
         with suppress(OSError, msgspec.MsgspecError):

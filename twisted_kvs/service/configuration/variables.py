@@ -242,7 +242,10 @@ LOG_REQUESTS = Variable(
 )
 SECRET = "KVS_SECRET"  # noqa: S105 - the name of the variable
 LINK_PROXY = "KVS_LINK_PROXY"
-"""It has no option, since all users of a machine could read the password there."""
+"""
+The variable with the HTTP proxy of a shop's link.  It has no command-line option,
+since all users of a machine could read the proxy's password there.
+"""
 VARIABLES = (
     *(K, VIEW, JOIN, IPPORT, LISTEN, DATA_DIR, SECRET_FILE, AUTH_FILE, DRAIN),
     *(REDIS_LISTEN, REDIS_ANNOUNCE, CORS_ORIGINS, GROUPS, SITE, OLD_SITE, LINK),

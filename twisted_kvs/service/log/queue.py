@@ -64,7 +64,8 @@ class LogQueue:
     """The log observer of a process; any thread may call it."""
 
     def __init__(self) -> None:
-        # Its lock is reentrant: the garbage collector may log at any time.
+        # The lock of a Condition is reentrant.  It must be: the garbage collector may
+        # log while this thread holds it.
         self._changed = Condition()
         self._target: LogTarget | None = None
         self._thread: Thread | None = None
@@ -84,7 +85,11 @@ class LogQueue:
         return self._dropped + self._dropped_by_launcher
 
     def note_launcher(self, dropped: int) -> None:
-        """Include the launcher's total in ``dropped``: it has no metrics of its own."""
+        """
+        Count the lines that the launcher has dropped in ``dropped``, too.
+
+        The launcher, which starts the process of each group, has no metrics of its own.
+        """
         self._dropped_by_launcher = dropped
 
     def open(self, target: LogTarget) -> None:

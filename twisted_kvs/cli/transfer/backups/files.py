@@ -341,7 +341,10 @@ def pieces_of(backups: Sequence[Backup]) -> Iterator[bytes]:
 
 
 def _not_live(line: bytes) -> bytes:
-    """Change a live checkpoint, at which a node would end the pause of links."""
+    """
+    Mark a checkpoint as not live.  A node pauses links during a restore, and would end
+    that pause at a live checkpoint, although another backup follows.
+    """
     return _LIVE_CHECKPOINT.sub(rb"\1false", line)
 
 

@@ -26,7 +26,7 @@ _PACKED = (
 )
 _EXPORT = re.compile(
     rb'\{\s*"(header|count|kvs)"\s*:'
-    # Not the lines of a backup that a program has put into an array.
+    # Consul exports an array.  Do not match an array of a backup's lines.
     rb'|\[\s*(\]\s*\Z|\{(?!\s*"type").*"(?i:flags|key)"\s*:)',
     re.DOTALL,
 )

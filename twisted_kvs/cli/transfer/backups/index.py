@@ -143,7 +143,10 @@ class BackupIndex:
             yield from chain(repeat(False, self.end - last_number), repeat(True))
 
     def expect(self, keys: Iterable[tuple[int, bytes, float]]) -> None:
-        """Let ``missing`` count these keys too, each until its expiry."""
+        """
+        Record keys that the target has before the restore, and should keep until they
+        expire.  ``missing`` counts those that it has lost.
+        """
         self._insert(
             "INSERT OR IGNORE INTO last (db, name, ends) VALUES (?, ?, ?)", keys
         )
@@ -153,7 +156,11 @@ class BackupIndex:
         self._insert("INSERT INTO found VALUES (?, ?)", (key[:2] for key in keys))
 
     def missing(self, now: float, *, restored: bool) -> int:
-        """Return how many keys were not found: restored keys, or else expected keys."""
+        """
+        Return how many unexpired keys the target lacks after the restore.
+
+        :param restored: True counts the keys of the backups, False those of ``expect``.
+        """
         # Do not count the state of links: a restore leaves some of it out.
         missing: int = self._execute(
             "SELECT count(*) FROM (SELECT db, name FROM last WHERE ends > ? "
@@ -175,7 +182,7 @@ def _rows(
             if entry is None:
                 continue
             if isinstance(entry, Library):
-                # A library has no database or expiry: it is never deleted or missed.
+                # A library has no database or expiry: it never counts as missing.
                 yield -1, entry.name.encode(), number, number, None, len(text)
                 continue
             line = _decode(text.removeprefix(BOM_UTF8))
@@ -193,6 +200,6 @@ def _rows(
         count = _STRING.sub(b"", bytes(line.value)).count(b",") + 1 if line.kind else 0
         times = [*map(float, line.field_expires.values())]
         size += _ITEM_BYTES * (count + len(times))
-        # A hash also ends with its last field.
+        # A hash whose fields all have a TTL expires with its last field.
         last_expiry = max(last_expiry, *times) if 0 < count == len(times) else math.inf
         yield line.db, name, first, number, min(expires, last_expiry), size

@@ -47,7 +47,10 @@ KEYS_MAX, SCAN_S = 200_000, 30.0
 RATE_S = 2.0
 """The least time over which the present rates are measured."""
 LARGE_ITEMS = 100_000
-"""A command that goes through so many items keeps other writers waiting for seconds."""
+"""
+The check reports keys with more items than this.  A command that goes through so many
+items keeps other writers waiting for seconds.
+"""
 NAMED_MAX, ADVISED_MAX = 3, 40
 _SCAN_COUNT = b"200"
 _CALLS = re.compile(r"^cmdstat_([^:]+):calls=([1-9][0-9]*)", re.MULTILINE)
@@ -94,7 +97,7 @@ class Fit:
     """Whether each running server syncs before it answers; None if that is unknown."""
     kinds: Counter[str] = field(default_factory=Counter)
     missing: Counter[str] = field(default_factory=Counter)
-    """The calls of each command that this store lacks."""
+    """How often the application has called each command that this store lacks."""
     left_out: dict[str, list[str]] = field(default_factory=dict)
     """The first keys that cannot be imported, by reason."""
     left_out_counts: Counter[str] = field(default_factory=Counter)

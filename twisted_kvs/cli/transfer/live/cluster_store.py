@@ -1,5 +1,6 @@
 """
-A cluster as a ``Store``: commands go over HTTP, and the feed reports changed keys.
+A cluster as a ``Store``: commands go over HTTP, and the change feed reports the keys
+that change.
 
 Rule: R50, consumer groups.
 """
@@ -99,8 +100,8 @@ class ClusterStore:
 
     def delivered(self, key: Key, group: bytes, last: int) -> int:
         # Ask the node: an entry of another site may have arrived late, with an id below
-        # the last delivered id.  This cursor names the consumer group, and a
-        # point after its pending entries.
+        # the last delivered id, and the consumer group has yet to get it.  This cursor
+        # names the consumer group, and a point after its pending entries.
         after_pending = b"p" + b"\xff" * ID_BYTES
         cursor = b":".join(
             [id_text(last), *[x.hex().encode() for x in (group, after_pending)]]

@@ -79,7 +79,7 @@ Verdict: TypeAlias = list[Words] | Large | KeyChanged | KeyRefused
 class _Metadata(NamedTuple):
     type: bytes
     expires_ms: int
-    """Since the epoch; 0: never."""
+    """When the key expires, in milliseconds since the epoch; 0: never."""
 
 
 class Fingerprint(NamedTuple):
@@ -120,7 +120,8 @@ class Comparison:
 
     def small(self, keys: Sequence[Key]) -> dict[Key, Verdict]:
         """
-        Compare up to ``BATCH_KEYS`` keys, but give a large value the verdict ``Large``.
+        Compare up to ``BATCH_KEYS`` keys at once.  A large value is not compared: it
+        gets the verdict ``Large``.
         """
         verdicts: dict[Key, Verdict] = {}
         for db in sorted({db for db, _ in keys}):
@@ -366,7 +367,7 @@ def _cannot_store(target: Store, content: object) -> bool:
 
 
 def _state(reader: KeyReader, kind: ValueKind) -> Iterator[object]:
-    """Yield a value in hashable pieces, whose order means nothing."""
+    """Yield a value in hashable pieces; the order of the pieces does not matter."""
     if kind is ValueKind.STRING:
         size = reader.ask(b"STRLEN", reader.name)
         yield size if size > VALUE_BYTES_MAX else reader.ask(b"GET", reader.name)
@@ -461,7 +462,7 @@ def _collection_repairs(source: KeyReader, target: KeyReader, type_: bytes) -> R
 
 
 def _states(part: CollectionChunk) -> set[tuple[bytes, bytes, int]]:
-    """Return the name, content and expiry time, or 0, of each item."""
+    """Return the name, content and expiry time of each item; 0 if it never expires."""
     return {(name, x, part.expiries.get(name, 0)) for name, x in part.items.items()}
 
 

@@ -63,7 +63,10 @@ per key.  Beyond the limit the keys are dropped, and the scan begins again."""
 SCAN_AHEAD = 1000
 """The scan pauses while this many keys wait for their first comparison."""
 TRACKED_MAX = 100_000
-"""Limit for each of three counts: streams, queued large values, and keys left out."""
+"""
+The most streams, and the most keys left out, that a follower remembers.  The scan
+also pauses while this many large values are queued.
+"""
 _INTERRUPTED = "interrupted before all keys were copied"
 
 
@@ -256,7 +259,10 @@ class Follower:
         return flaws + self._end_audit()
 
     def _end_audit(self) -> list[str]:
-        """Return a sentence if keys differ although the source no longer changes."""
+        """
+        Run the last audit, when the source has stopped changing.  Return a message if
+        keys differ or may differ, else an empty list.
+        """
         for db in () if self._is_target_watched else self._databases:
             self._audit_later((db, name) for name in _first_names(self._source, db))
         self._target.catch_up()
@@ -292,7 +298,7 @@ class Follower:
         times += islice(self._changed.values(), 1)
         return min(times, default=float("inf"))
 
-    # What has changed.
+    # Finding the keys that have changed.
 
     def _poll(self) -> None:
         asked_at, self._has_all_changes = self._now(), False
@@ -460,7 +466,12 @@ class Follower:
             self._streams[key] = groups_hash(self._target, key, self._poll_if_due)
 
     def _consumer_groups_lag(self, key: Key) -> bool:
-        """Whether consumer groups differ; audit them if only the target has changed."""
+        """
+        Whether the consumer groups of a stream differ, and must be copied again.
+
+        If only the target's groups have changed since the last copy, the stream goes to
+        the audit instead.
+        """
         poll, copy_hash = self._poll_if_due, self._streams.get(key)
         if not self._comparison.difference(key, Large(only_groups=True), poll):
             return False

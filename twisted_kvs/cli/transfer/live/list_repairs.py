@@ -121,7 +121,12 @@ def _commands(name: bytes, edit: Edit, new: _Elements, length: int) -> Repairs:
 
 
 def _inner_commands(name: bytes, edit: Edit, new: _Elements) -> Repairs:
-    """Edit between other elements; Redis inserts and removes by value, not by index."""
+    """
+    Yield the commands for an edit in the middle of a list.
+
+    Redis inserts and removes by value, not by index.  So ``LSET`` first puts a random
+    marker at the index, and ``LINSERT`` or ``LREM`` names that marker.
+    """
     old, marker = edit.old, secrets.token_hex(16).encode()
 
     def put(at: int, element: bytes) -> Words:

@@ -47,7 +47,7 @@ _Attempt = Generator[Sequence[Words], None, bool]
 
 @dataclass(frozen=True, slots=True)
 class _Delivery:
-    """A pending entry."""
+    """A pending entry: a consumer has got the entry, and has not acknowledged it."""
 
     consumer: bytes
     count: int
@@ -98,7 +98,9 @@ def _edits(source: KeyReader, target: KeyReader) -> _Attempt:
 
 
 def group_state(reader: KeyReader) -> Iterator[object]:
-    """Yield the last id and the consumer groups; an exact copy has equal hashes."""
+    """
+    Yield a stream's last id and consumer groups, for a hash that an exact copy shares.
+    """
     yield id_text(end := last_id(reader))
     for group, last in _groups(reader).items():
         delivered_id = reader.store.delivered(reader.key, group, last)
@@ -109,8 +111,10 @@ def group_state(reader: KeyReader) -> Iterator[object]:
 
 def stream_state(reader: KeyReader) -> Iterator[object]:
     """
-    Yield the entries and consumer groups of a stream, for a hash.  The latest delivery
-    comes last, since the hash of a delivery omits its time.
+    Yield the entries and consumer groups of a stream, for a hash.
+
+    The hash of a ``_Delivery`` omits its time.  So the last item holds the time of the
+    latest delivery, which the caller can compare.
     """
     yield (end := last_id(reader))
     yield from ((at, *fields) for at, fields in _range(reader, end))
@@ -143,7 +147,7 @@ def _with_placeholders(source: KeyReader, end: int, after: int) -> _Records:
 def _entries(
     records: _Records, target: KeyReader, new: dict[bytes, Any], after: int = 0
 ) -> _Attempt:
-    """Yield the repairs of the entries after an id, and of the last id."""
+    """Yield the repairs of the entries above the id ``after``, and of the last id."""
     name, end = target.name, parse_id(new[b"last-generated-id"])
     old = as_dict(target.ask(b"XINFO", b"STREAM", name))
     if (last := parse_id(old[b"last-generated-id"])) > end:

@@ -1,14 +1,19 @@
 """
 Guards the links of a cluster of 0.8.0 during an import, as far as a client can.
 
-Such a cluster cannot pause its links, and writes every line.  ``kvs import --keep``
-would put jobs back into a list from which they were delivered, so these lines are left
-out.  A restore writes the records of links last: they end the holds of an empty head
-office, and orders would then arrive in a list that the import has yet to replace.
+A link mirrors keys and moves lists between a shop and its head office.  Later releases
+pause their links during an import.  A cluster of 0.8.0 cannot, and writes every line
+that it gets.  So this module changes the lines in three ways:
 
-0.8.0 runs only the rules of a link's file.  It would take a shop's stored setup for a
-link without a name, and keep the keys of its pulls read-only for ever.  So setups are
-left out, and head office gets the rules of each file.
+* With ``kvs import --keep``, it leaves out the lists and mirrored keys of links.  The
+  import would otherwise put jobs back into a list from which they were delivered.
+* In a restore, it sends the records of links, which hold their progress, last.  An
+  empty head office holds its links until it has these records.  If they came first,
+  orders would arrive in a list that the import has yet to replace.
+* It leaves out setups, the rules that head office has stored for a shop.  Head office
+  gets the rules of each shop's link file instead, since 0.8.0 runs only those.  0.8.0
+  would take a shop's stored setup for a link without a name, and keep the keys that it
+  pulls read-only for ever.
 """
 
 from __future__ import annotations

@@ -167,7 +167,10 @@ class Downgrade:
 
 
 def _library_in(text: bytes) -> str | None:
-    """Return the name of a library; empty if deleted, None for any other line."""
+    """
+    Return the name of the library of functions in a line; empty if the line deletes a
+    library, and None if it is about something else.
+    """
     try:
         library = msgspec.json.decode(text, type=Library)
     except (ValueError, RecursionError):

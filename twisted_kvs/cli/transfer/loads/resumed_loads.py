@@ -27,7 +27,10 @@ up to twice this size, and beyond that in a temporary file."""
 RETRY_S, PAUSE_S = 30.0, 1.0
 """For how long after its first failure a load is sent again, and how often."""
 _CONTINUATION = re.compile(rb'"offset"|"reset"')
-"""Matches each line that must not be the first of a load, and some other lines."""
+"""
+Matches the lines with which a load must not begin: a later part of a value, and a
+reset.  It may also match other lines, which only makes a load longer.
+"""
 
 Load: TypeAlias = Callable[[Iterable[bytes]], Loaded]
 Warn: TypeAlias = Callable[[str], object]

@@ -58,7 +58,10 @@ EXPIRY_PROBE = expiry_query(b"kvs", {b"kvs": b""})
 
 
 def with_expiries(fields: Items, reply: list[int]) -> CollectionChunk:
-    """Add the reply to ``expiry_query``; drop the fields that have gone meanwhile."""
+    """
+    Return fields with their expiry times, given the reply to ``expiry_query``.  Drop
+    the fields that have gone meanwhile.
+    """
     times = dict(zip(fields, reply, strict=True))
     return CollectionChunk(
         ValueKind.HASH,
@@ -83,7 +86,9 @@ class SourceCollection:
         """Why the copy is not exact; final when ``parts`` is exhausted."""
 
     def parts(self) -> Iterator[CollectionChunk]:
-        """Yield the items; ``after`` is 0 only in the last chunk."""
+        """
+        Yield the items in chunks; the field ``after`` is 0 only in the last chunk.
+        """
         part, size = CollectionChunk(self._kind, {}, expiries={}), 0
         for items, expiries in self._sort_batches():
             for name in sorted(items, key=path_of):
@@ -100,7 +105,9 @@ class SourceCollection:
             yield part
 
     def _sort_batches(self) -> Iterator[tuple[Items, Expiries]]:
-        """Yield as many items as are sorted together, each with its expiry or 0."""
+        """
+        Yield the items in batches to sort, with the expiry time of each item or 0.
+        """
         batch: Items = {}
         size, expiries = 0, dict[bytes, int]()
         for scanned in self._scan_replies():

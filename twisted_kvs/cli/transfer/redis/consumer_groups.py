@@ -54,7 +54,11 @@ class SourceGroups:
         return []
 
     def parts(self, end: int) -> Iterator[tuple[bytes, FlatGroup]]:
-        """Yield all consumer groups in parts; call it after reading up to ``end``."""
+        """
+        Yield all consumer groups in parts.
+
+        :param end: the last id of the copy; read the entries up to it first.
+        """
         infos = self._list(b"XINFO", b"GROUPS", self._name) if self._has_groups else []
         groups = [g for g in map(as_dict, infos) if len(g[b"name"]) <= NAME_BYTES_MAX]
         if len(groups[:GROUPS_MAX]) < len(infos):

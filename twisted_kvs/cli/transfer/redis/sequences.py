@@ -51,7 +51,9 @@ class SourceSequence:
         self._groups = SourceGroups(ask, self._name, self.flaws)
 
     def parts(self) -> Iterator[SequenceChunk]:
-        """Yield the elements in order; ``after`` is 0 only in the last chunk."""
+        """
+        Yield the elements in chunks; the field ``after`` is 0 only in the last chunk.
+        """
         part, size = SequenceChunk(self._kind, [], []), 0
         for entry_id, content in self._elements():
             if len(part.contents) == ELEMENTS_MAX or size >= SEQUENCE_CHUNK_BYTES:

@@ -226,8 +226,10 @@ def databases_in(url: RedisUrl, info: str) -> Iterator[int | LeftOut]:
 
 def has_field_ttls(redis: RedisSocket, info: str) -> bool:
     """
-    Return whether the TTLs of fields must be read.  A user who may not read them is
-    refused later, unless there are none.
+    Return whether the import must read the TTLs of hash fields.
+
+    If the Redis user may not read them, but ``INFO`` shows that some field has a TTL,
+    the answer is still yes.  That read then fails, so no TTL is lost silently.
     """
     [reply] = redis.pipeline([EXPIRY_PROBE])
     if isinstance(reply, Refusal) and re.match("ERR|NOPERM", reply.message):

@@ -1,5 +1,5 @@
 """
-A Redis or Valkey as a ``Store``.
+A Redis or Valkey as a ``Store``: the source or the target of ``--follow``.
 
 Redis reports the changed keys by broadcast tracking (``CLIENT TRACKING ON BCAST``),
 which needs neither the rights of a replica nor a setting.  Tracking does not say in
@@ -223,7 +223,9 @@ class RedisStore:
         self._listener = redis
 
     def _changed_names(self) -> tuple[dict[bytes, None], bool]:
-        """Return the names that tracking has sent, and whether these are all."""
+        """
+        Return the key names that tracking has sent, and whether no more are waiting.
+        """
         names: dict[bytes, None] = {}
         if (redis := self._listener) is None:
             return names, True
