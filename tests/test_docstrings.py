@@ -113,7 +113,7 @@ class DocstringTests(SynchronousTestCase):
         )
         self.assertEqual(list(missing_names(right)), [])
         for wrong in (
-            *("ore/versions.py", "ore/", "docs/concepts.md", "concepts.md#the-king"),
+            *("ore/versions.py", "ore/", "old/concepts.md", "concepts.md#the-king"),
             *("twisted_kvs.tap.nothing", "tests.nothing", "test_of_no_module"),
             "NoSuchTests",
         ):

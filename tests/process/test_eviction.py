@@ -17,7 +17,7 @@ from .redis_servers import converse
 
 CAP = int(os.environ.get("KVS_CACHE_TEST_MB", "10")) * 10**6
 FILES_MAX = CAP + max(2 * CAP, 64 * MIB)
-"""The disk space that ``docs/operations/eviction.md`` asks for."""
+"""The disk space that ``docs/operations/deployment.md`` asks for."""
 VALUE_BYTES, TOGETHER = 10_000, 20
 TURNOVER_S = 4.0
 """The least time in which a cap's worth is written: reads need gossip to count."""

@@ -83,8 +83,9 @@ class CausalFetch:
 
     def __attrs_post_init__(self) -> None:
         self._lost: dict[Actor, tuple[int, float]] = {}
-        """A negative cache of missing writes.  For each actor: the first counter that
-        no node could send, and until when to believe that."""
+        """A negative cache of missing writes.  For each actor: the counter that a
+        request has waited for in vain, and until when requests do not wait for that
+        write or later ones."""
         self.fetches = 0
         """How many requests had to wait for missing writes."""
 

@@ -263,7 +263,7 @@ class FileSpace:
             self._vacuum_pages += 1 + self._vacuum_pages // 4
         self._wal_pages += 2 * pages
         if self._free_and_total_pages()[0] >= free:
-            # The file cannot shrink: see bring_up_to_date.
+            # This has freed no page, so the file cannot shrink.  Stop trying.
             self._free_max = None
 
     def vacuum_fully(self) -> None:
