@@ -121,7 +121,7 @@ class Testbed:
     def has_all(self, node: Node) -> bool:
         """Return whether a replica serves, and has all that any running node has."""
         durable, others = node.replica.durable, self.cluster.nodes.values()
-        # Ask all nodes for cuts, the limits of lost writes (R28): if the process that
+        # Ask all nodes for cuts, the limits of lost writes: if the process that
         # made a cut has ended, only proxies may know it.
         lost = {actor for other in others for actor in other.replica.durable.cuts}
         has_writes = durable.vv == self.joined_vv() and lost <= durable.cuts.keys()

@@ -1,5 +1,5 @@
 """
-Checks that one primary decides all conditional writes of a key (R23).
+Checks that one primary decides all conditional writes of a key.
 
 Two conditional writes of a key are never concurrent, wherever clients send them.  Only
 the faults in ``promises.TWO_WINNERS`` excuse two winners.
@@ -60,7 +60,7 @@ def etags_of(live: Sequence[Write], wall_us: int) -> tuple[str, ...]:
     live = [w for w in live if w.ts >= 0]
     dots = {w.dot for w in live if not (w.value and w.evicted)}
     # A freed value is an expired one without its bytes.  Use the dot of its original,
-    # unless a sibling has replaced the original (R46).
+    # unless a sibling has replaced the original.
     for entry in [one for w in live if w.value for one in w.evicted]:
         actor, counter, _ = entry
         if all(w.past.get(actor, 0) < counter for w in live if entry not in w.evicted):

@@ -1,5 +1,5 @@
 """
-Checks the promise of ``docs/reference/streams.md`` against the calls of clients (R50).
+Checks the promise of ``docs/reference/streams.md`` against the calls of clients.
 
 An entry is known by its id, since a repeated ``XADD`` may add a job twice.  The last
 calls of a stream read its undelivered entries, list its pending entries and all its

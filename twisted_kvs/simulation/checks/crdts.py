@@ -6,7 +6,7 @@ node's version vector covers, and have the TTL that ``model/crdt_ttl.py`` allows
 ``CrdtChecks.bounds`` has the exceptions, which apply to single effects;
 ``docs/guide/guarantees.md`` names each of them.
 
-A large collection has its items in pages, and a head under its key (R47).  The same
+A large collection has its items in pages, and a head under its key.  The same
 model applies.  Each method that allows such a collection a further deviation mentions
 pages in its docstring.
 
@@ -140,7 +140,7 @@ class CrdtChecks:
         the join may then be inexact."""
         self._raised_actors: set[Actor] = set()
         """The actors whose timestamps may have been raised to another node's clock,
-        because they wrote to a CRDT with many writers (R34)."""
+        because they wrote to a CRDT with many writers."""
         self._judged_states: set[tuple[object, ...]] = set()
         self._field_ttls: list[FieldTtl] = []
         self.executions: dict[Words, list[tuple[Process, Write]]] = {}
@@ -170,7 +170,7 @@ class CrdtChecks:
             applied.wall_us,
         )
         self._check_timestamp(applied, write, commands)
-        # Ignore KVS.KEEP: it only protects a recently read key from eviction (R45).
+        # Ignore KVS.KEEP: it only protects a recently read key from eviction.
         commands = [words for words in commands if words[0] != "KVS.KEEP"]
         if self._has_many_writers(self._oracle.by_key[write.key]):
             self._raised_actors.update(both_actors(write.actor))
@@ -311,7 +311,7 @@ class CrdtChecks:
             demand_replies(before, [one for one in replies if one[0][0] != "KVS.KEEP"])
 
     def on_eviction(self, dot: Dot, before: Antichain) -> None:
-        """Model an eviction: it has seen no effect, and so removes none (R45)."""
+        """Model an eviction: it has seen no effect, and so removes none."""
         model = self._model_of(dot)
         model.is_eviction = True
         for old in self._split_siblings(before)[0] if has_crdt(before) else ():
@@ -407,12 +407,12 @@ class CrdtChecks:
         writers: set[object] = set()
         for write in writes:
             if is_plain(write):
-                # All plain values count as one writer, and so does each expiry (R32).
+                # All plain values count as one writer, and so does each expiry.
                 writers.update(["plain", write.expires])
             elif write.ts >= 0:
                 writers.add(both_actors(write.actor))
                 # Count a process twice if it may lack pages: it then writes under a
-                # second id (R47).
+                # second id.
                 if (paging := paging_of(write)) and paging.is_partial:
                     writers.add((both_actors(write.actor), "second"))
         return len(writers) > self._cluster.settings.writers_kept
@@ -588,8 +588,7 @@ class CrdtChecks:
     ) -> tuple[set[Effect], set[Effect]]:
         """
         Return (lost, back): the plain values that may lose to a write with a higher
-        timestamp, and the overwritten values that may win again by their timestamp
-        (R5).
+        timestamp, and the overwritten values that may win again by their timestamp.
         """
         lost, back = set[Effect](), set[Effect]()
         seen = {old for model in known for old in (model, *model.sources)}
@@ -614,7 +613,7 @@ class CrdtChecks:
         """
         Return the effects that a merge may ignore, and the effects whose removal it may
         ignore.  Both need a clock that was set back, and so gave a write a timestamp
-        older than the CRDT's remaining history (R34).
+        older than the CRDT's remaining history.
 
         :param heard: the versions in ``known``, and those in their pasts.
         """
@@ -632,7 +631,7 @@ class CrdtChecks:
         self, model: ModelVersion, heard: Sequence[ModelVersion]
     ) -> bool:
         """
-        Return whether a merge may ignore a version as too old (R34).
+        Return whether a merge may ignore a version as too old.
 
         That needs many writers, and a node whose clock was set back.
         """

@@ -1,5 +1,5 @@
 """
-Checks the delivery of pub/sub messages against ``docs/reference/pubsub.md`` (R36).
+Checks the delivery of pub/sub messages against ``docs/reference/pubsub.md``.
 
 Every message has a unique text.  No event excuses a message that comes twice, out of
 the order in which its node published it, or although its command has failed.

@@ -1,5 +1,5 @@
 """
-Checks that groups stay separate during and after a split (G5, G8).
+Checks that groups stay separate during and after a split.
 
 * A store that was split has no version of another group's key, nor a grave (the record
   of a compacted delete).

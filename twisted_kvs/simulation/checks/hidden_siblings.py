@@ -1,5 +1,5 @@
 """
-Checks the losing siblings that a bulk load restores (R21).
+Checks the losing siblings that a bulk load restores.
 
 * Each is concurrent with its winner, and they rank in the order of the backup.
 * Each has a later dot of the winner's actor, so no vector covers it without the winner.

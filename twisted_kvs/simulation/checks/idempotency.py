@@ -1,5 +1,5 @@
 """
-Checks idempotency: no node executes a request that it knows was executed (R22).
+Checks idempotency: no node executes a request that it knows was executed.
 
 The ids of executed requests are kept only in memory.  So a node must know an execution
 only if it got the request's versions before any node restarted with them on its disk.
@@ -112,7 +112,7 @@ class IdempotencyChecks:
             execution = _Execution(version.dot, now)
             first = self._first_runs.setdefault(value, execution)
             timestamps = self._timestamps.setdefault(value, set())
-            # Skip a known timestamp: it means only a new TTL (R31).
+            # Skip a known timestamp: it means only a new TTL.
             is_renewal = version.dot in self._renewals
             is_new = version.ts not in timestamps and not is_renewal
             if timestamps and is_new:

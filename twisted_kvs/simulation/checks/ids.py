@@ -1,5 +1,5 @@
 """
-Checks that no increment of a key in ``KVS_ID_KEYS`` returns a number twice (R48).
+Checks that no increment of a key in ``KVS_ID_KEYS`` returns a number twice.
 
 Only a fault that may destroy data excuses a repeated number.
 

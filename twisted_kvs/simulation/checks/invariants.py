@@ -1,5 +1,5 @@
 """
-The invariants of a replica and its storage, checked after every time step (R3, R6).
+The invariants of a replica and its storage, checked after every time step.
 
 VV is the replica's version vector.  A live version is stored and not superseded.  To
 mint a version is to create it.  A cut is an actor's last counter before its lost
@@ -13,7 +13,7 @@ that wins against no concurrent value.
 * Nothing early: VV covers every live version.
 * Antichain: the live versions of a key are pairwise concurrent.
 * Equal VVs and cuts mean equal live versions, seals aside, at any two nodes and times.
-* No version is above a cut (R28).
+* No version is above a cut.
 * The past of a version is as it was written, or it was forgotten and the floor covers
   it.
 
@@ -122,7 +122,7 @@ class Invariants:
         """
         for row in rows:
             # Allow unknown dots: a long step stores its versions invisibly before they
-            # count as writes (R52).
+            # count as writes.
             write = self.oracle.writes.get(row.dot)
             assert row.evicted == (write.evicted if write else ()), f"stored: {row}"
             if write and row.past:

@@ -30,7 +30,7 @@ class JobLog:
         """For each job: the node's version vector at each push, pop or removal."""
         self.pushed: Counter[int] = Counter()
         self.put_back: dict[int, list[float]] = {}
-        """When each job's pop was undone (R43)."""
+        """When each job's pop was undone."""
         self.primaries: dict[int, list[Name]] = {}
         """The nodes that have popped each job or put it back, in order."""
         self.stream_writes: dict[str, list[tuple[float, Name]]] = {}

@@ -1,5 +1,5 @@
 """
-Checks that a store's counts of keys agree with a listing (R24).
+Checks that a store's counts of keys agree with a listing.
 
 Rules: R24, lists; R63, TTLs of fields.
 """
@@ -29,7 +29,7 @@ def check_key_counts(node: Node) -> None:
         passed_us = wall_us
         if any(has_field_ttls(one.value) for one in siblings):
             # A join may end at a time that no sibling has, and then counts until the
-            # primary writes it (R63).
+            # primary writes it.
             passed_us = max([v.expires for v in siblings if v.expires <= wall_us] + [0])
         if winner := visible(siblings, wall_us=passed_us):
             database, _ = database_and_name(key)

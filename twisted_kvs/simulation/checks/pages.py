@@ -1,5 +1,5 @@
 """
-Checks the structure of collections in pages (R47); ``crdts.py`` judges their items.
+Checks the structure of collections in pages; ``crdts.py`` judges their items.
 
 A large collection has a head under its key, and its items in a tree of pages.  Its
 summary is its size and order, derived in memory.
@@ -53,7 +53,7 @@ _CHECKED_PREFIXES = "m.", SCORED
 """The prefixes of the keys that are read after each time step; in other tests,
 values are too large for that."""
 DROPPED_US = 2_000_000
-"""A healthy primary has dropped a field by this time after its expiry (R63)."""
+"""A healthy primary has dropped a field by this time after its expiry."""
 PageAddress: TypeAlias = tuple[bytes, str]
 """The tree and the path of a page."""
 

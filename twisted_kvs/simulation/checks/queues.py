@@ -332,7 +332,7 @@ class QueueChecks:
         self._verdicts.judges("queues: waiting", excuse)
         for number, (pop, *_) in self._pops.items():
             push = self._pushes[number]
-            # The commit takes a push from its site to the primary of the cluster (R55).
+            # The commit takes a push from its site to the primary of the cluster.
             nodes = filter(None, [push.node, *self._log.primaries.get(number, ())])
             is_remote = len(set(map(self._sites.get, nodes))) > 1
             window_s = self._log.early_answers.window_s if is_remote else 0
@@ -365,6 +365,6 @@ class QueueChecks:
         excuse = find(_REFUSES, call.sent - SILENT_S, end)
         excuse = excuse or find((*_OUTSIDE, Cause.STOP), call.sent, end, call.node)
         if call.error.startswith("UNKNOWN"):
-            # A replica keeps no long reply for the second copy of a request (R57).
+            # A replica keeps no long reply for the second copy of a request.
             excuse = excuse or find((Cause.DUPLICATE,), call.sent, end)
         self._demand("no error", not call.error, excuse, call)

@@ -107,11 +107,11 @@ class RefusalChecks:
         """
         destroyed_by = self._timeline.destroyed_by
         if isinstance(result, RefusedCommand) and "has not caught up" in str(result):
-            needs |= Requires.REPLICA  # Its node has waited in vain for the data (R15).
+            needs |= Requires.REPLICA  # Its node has waited in vain for the data.
         allowed = self._allowed(node, sent, needs)
         if isinstance(result, RefusedCommand) and "cannot be committed" in str(result):
             # Accept a full disk at any node: the request needs early-answered writes on
-            # disk, and any node may be their primary (R55).
+            # disk, and any node may be their primary.
             full = self._timeline.find((Cause.FULL_PENDING,), since=sent - DISK_RETRY_S)
             allowed[ErrorKind.FULL] = allowed[ErrorKind.FULL] or full
         if isinstance(result, Overloaded) and not allowed[ErrorKind.TRY_AGAIN]:
@@ -152,7 +152,7 @@ class RefusalChecks:
             )
             paused = find((Cause.PAUSE,), since=sent, node=node)
             retry = retry or find((Cause.STALL,), since=sent, node=node)
-            # A write that is in the log outlasts its failed commit (R55).
+            # A write that is in the log outlasts its failed commit.
             unknown = slow or paused or find((Cause.FULL_PENDING,), since=sent)
         if Requires.ANSWER in needs:
             unknown = unknown or find(NO_ANSWER, since=sent - SILENT_S)

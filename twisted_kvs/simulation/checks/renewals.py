@@ -2,7 +2,7 @@
 Checks renewals, the writes that change only a key's TTL: the change takes effect,
 overwrites nothing, and brings no old value back.
 
-A renewal (R31) has the value and the timestamp of what its node showed, and the node
+A renewal has the value and the timestamp of what its node showed, and the node
 then shows the new TTL.  All values and all TTLs that clients send are different, so a
 renewal with another timestamp is noticed, too.  There is one exception: a write that
 cannot replace a version may be dated just after that version.  The new TTL need not

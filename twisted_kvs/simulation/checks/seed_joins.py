@@ -1,6 +1,6 @@
 """
 Checks that a node with seeds (``KVS_JOIN``) writes only once it has joined, and founds
-no cluster beside that of its seeds (R37).
+no cluster beside that of its seeds.
 
 Rule: R37, nodes that join by themselves.
 """

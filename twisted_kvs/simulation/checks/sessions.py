@@ -48,8 +48,7 @@ class Session:
 
     payload: Payload = EMPTY_PAYLOAD
     payload_text: str = ""
-    """The causal payload as it was received: encoded, with retired actors abbreviated
-    (R20)."""
+    """The causal payload as it was received: encoded, with retired actors abbreviated."""
     groups: int = 1
     """The number of groups of the machine that has issued the payload."""
     knows: VersionVector = field(default_factory=dict)
@@ -206,7 +205,7 @@ class ReadChecks:
         return request.forwards == self._cluster.network.forwards[request.node.me]
 
     def _check_nothing_left(self, request: OpenRequest) -> None:
-        """Check that the payload of a delete's 404 leaves the key no value (R9)."""
+        """Check that the payload of a delete's 404 leaves the key no value."""
         oracle = self._oracle
         left = oracle.winner(request.key, request.session.payload.vector)
         # Allow an expired value that a bulk seal (one tombstone of compaction for many
@@ -236,7 +235,7 @@ class ReadChecks:
         self, request: OpenRequest, shown: Mapping[str, Sequence[Dot]], late_s: float
     ) -> None:
         """
-        Check that an answer is not more stale than its ``KVS-Staleness`` says (R25).
+        Check that an answer is not more stale than its ``KVS-Staleness`` says.
 
         A write is required only if its node is still a member, and still has its disk.
         """
@@ -291,7 +290,7 @@ class ReadChecks:
     def _unnoticed_pause_s(self, process: Process, since: float) -> float:
         """
         Return the seconds of a virtual machine's pause that neither the monotonic clock
-        nor the wall clock of its process shows (R25).
+        nor the wall clock of its process shows.
 
         A wall clock that was set back by n seconds hides n seconds of a pause.
         """

@@ -1,5 +1,5 @@
 """
-Checks that compaction and catching up are safe (R9, R12, R15).
+Checks that compaction and catching up are safe.
 
 * A write that is stable at a replica (all members have reported it) was made before
   every write of the same key that the replica lacks.  This is what makes it safe to

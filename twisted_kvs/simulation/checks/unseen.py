@@ -1,5 +1,5 @@
 """
-Checks which versions a write replaces: all that were seen, no unseen ones (R3, R13).
+Checks which versions a write replaces: all that were seen, no unseen ones.
 
 * A write replaces every version of its key that the asked node had.
 * A write replaces nothing that neither its client nor a node that took part could know.

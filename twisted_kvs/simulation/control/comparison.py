@@ -189,8 +189,8 @@ class Comparison:
                 self._forgotten.written(self._plan.site(at), key, self._now)
         self._judge(got, expected)
         for _, name, key, _ in writes:
-            # Once nothing is left of a key, SET writes no CRDT (R32), and DEL writes no
-            # tombstone (R9).  That matters only against a concurrent write.
+            # Once nothing is left of a key, SET writes no CRDT, and DEL writes no
+            # tombstone.  That matters only against a concurrent write.
             differs = self.tested.written.get(key) != self.control.written.get(key)
             if differs and key in missing and name in {"SET", "DEL"}:
                 self._keys[key] = Event.PARTITION
@@ -250,7 +250,7 @@ class Comparison:
         for key in self._keys:
             exists = got[reads_of(at, key)[0]] != _MISSING
             excuse = self._excuse_for_expiry(key)
-            # A head without items is listed until it is swept (R47).
+            # A head without items is listed until it is swept.
             if self._forgotten.may_be_outdated(key) or (key in paged and not exists):
                 excuse, unsure_count = Event.PARTITION, unsure_count + 1
             if self._must_check("listings", excuse) and scanned.count(key) != exists:

@@ -31,8 +31,8 @@ PROMPT_S = 0.15
 LIMIT_S = 30
 _EXPIRY_MS = 245
 _LONG = "~" * 1500
-"""So long that a string is freed when it expires (R46), and that an element gets a
-row (R42)."""
+"""So long that a string is freed when it expires, and that an element gets a
+row."""
 
 
 class Listing(NamedTuple):

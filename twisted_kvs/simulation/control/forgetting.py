@@ -1,5 +1,5 @@
 """
-Tracks which plain values a forgotten eviction may remove or bring back (R46).
+Tracks which plain values a forgotten eviction may remove or bring back.
 
 Rule: R46, absent members.
 """

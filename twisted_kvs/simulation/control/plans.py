@@ -34,7 +34,7 @@ class Profile(StrEnum):
     EXPIRY = "expiry"
     EVICTION = "eviction"
     FORGETTING = "forgotten evictions"
-    """The tombstones of evictions exceed their budget at once (R46)."""
+    """The tombstones of evictions exceed their budget at once."""
     PAGES = "pages against whole values"
 
 
@@ -166,7 +166,7 @@ _COLLECTIONS = *("hash", "set", "zset", "list") * 2, "stream"
 _TTLS_S = 1, 1, 4, 9, 15, 900
 _RENEW = "PEXPIREAT @{t}"
 _AT_ONE_PRIMARY = "LPOP", "RPOP", "ZPOPMIN", "LTRIM"
-"""These commands may run at the cluster's primary (R43): by its clock, and after a
+"""These commands may run at the cluster's primary: by its clock, and after a
 failover that ends at another time in each cluster."""
 _PAIRS = ((0, 1), (2,)), ((0,), (1, 2)), ((0, 2), (1,))
 _APART = (0,), (1,), (2,)

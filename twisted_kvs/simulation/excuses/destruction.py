@@ -34,7 +34,7 @@ class Destruction:
     _cluster: SimulatedCluster
     _timeline: Timeline
     _promised: Callable[[Name], VersionVector]
-    """Returns the vector of a node's writes, those in its log included (R55)."""
+    """Returns the vector of a node's writes, those in its log included."""
 
     def __attrs_post_init__(self) -> None:
         self._removed_at: dict[Name, float] = {}

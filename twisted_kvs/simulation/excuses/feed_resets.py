@@ -1,5 +1,5 @@
 """
-Excuses for a reset of the change feed: deletes of which a node has no record (R26).
+Excuses for a reset of the change feed: deletes of which a node has no record.
 
 A node remembers compacted deletes as graves.  It loses graves in a full join (a
 catch-up that compares all versions), when it deletes all its data as a proxy, and when

@@ -63,7 +63,7 @@ needs the primary gets 503 or ``TRYAGAIN``."""
 
 FAILOVER = tuple(cause for cause in NO_REPLICA if cause is not Cause.NEW_REPLICAS)
 """The faults after which a node may close its Redis connections, because a replica
-lacks writes that were answered early (R55)."""
+lacks writes that were answered early."""
 
 LATE_COMMIT = (Cause.KILL, Cause.FULL_DISK, Cause.SLOW_DISK, Cause.PAUSE, Cause.BUSY)
 """The faults of a node after which it may commit early answers later than promised."""
@@ -113,7 +113,7 @@ APART = tuple(
     c for c in STALE if c not in (Cause.VIEW_CHANGE, Cause.REMOVED, Cause.NOT_ADDED)
 )
 """The faults after which the members may not all reach each other in time.  During a
-view change, majority keys need them to (R53)."""
+view change, majority keys need them to."""
 
 NO_VOTE = (
     *(c for c in STALE if c is not Cause.BLOCKED),
@@ -144,10 +144,10 @@ neither count that subscriber nor wait for it."""
 
 CONFIRMED_S = 0.5
 """Seconds after the reply to a pop by which a healthy cluster has recorded that the
-reply was delivered, so that the popped elements are not put back (R43)."""
+reply was delivered, so that the popped elements are not put back."""
 REQUEUED_S = 2.0
 """Seconds after a planned change of the primary by which the new one knows all blocked
-clients, in their order (R44)."""
+clients, in their order."""
 
 DELAYS = (Cause.PAUSE, Cause.SLOW_NETWORK, Cause.SLOW_DISK, Cause.BUSY)
 """The faults that only slow down pops, their replies and their confirmations."""

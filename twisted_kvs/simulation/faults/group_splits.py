@@ -1,5 +1,5 @@
 """
-Splits as a fault: machines are restarted with more groups (G8).
+Splits as a fault: machines are restarted with more groups.
 
 A machine that has split signs its messages with other signing keys, so it reaches only
 machines with the same number of groups. Most splits run alongside the other operations,

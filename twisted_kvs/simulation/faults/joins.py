@@ -1,5 +1,5 @@
 """
-Operations and a scenario for nodes that join by themselves through seeds (R37).
+Operations and a scenario for nodes that join by themselves through seeds.
 
 Rule: R37, nodes that join by themselves.
 """

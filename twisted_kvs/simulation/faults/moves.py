@@ -1,5 +1,5 @@
 """
-Members are moved to the end of the view, so that roles change (R16).
+Members are moved to the end of the view, so that roles change.
 
 Such a move removes no member.  So it excuses no wrong answer while another replica
 keeps its role.

@@ -1,5 +1,5 @@
 """
-Restarts, removals and moves of the primary while clients race (R38).
+Restarts, removals and moves of the primary while clients race.
 
 Rule: R38, failover and handover.
 """

@@ -115,7 +115,7 @@ class QueueFaults:
     def cancel_job(self, node: int, other: int) -> None:
         """
         A client removes a job with LREM.  Then a worker of the same site blocks for a
-        job, and must not get the removed job from the cluster's primary (R39).
+        job, and must not get the removed job from the cluster's primary.
         """
         testbed, began = self._testbed, self._testbed.timeline.now
         since, find = began - SETTLED_S, testbed.timeline.find

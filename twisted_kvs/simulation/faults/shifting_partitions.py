@@ -1,5 +1,5 @@
 """
-Partitions that follow each other without a pause, so that absences overlap (R46).
+Partitions that follow each other without a pause, so that absences overlap.
 
 Rule: R46, absent members.
 """

@@ -1,5 +1,5 @@
 """
-Stops of the primary while the disks of all other replicas are full or stall (R38).
+Stops of the primary while the disks of all other replicas are full or stall.
 
 Faults that are drawn one by one seldom meet like this.
 

@@ -1,5 +1,5 @@
 """
-Faults of a whole site: it is cut off, is behind NAT, or its nodes restart (R39).
+Faults of a whole site: it is cut off, is behind NAT, or its nodes restart.
 
 Rule: R39, sites.
 """

@@ -1,5 +1,5 @@
 """
-The specification of CRDTs: what a value must show, given the commands that ran (R32).
+The specification of CRDTs: what a value must show, given the commands that ran.
 
 An ``Effect`` is an addition or increment.  It is *live*, and so shown, unless a removal
 has seen it (observed-remove). A command has seen the commands that made the versions of
@@ -108,12 +108,12 @@ class ModelVersion:
     """Removed effects that may come back: a SET or DEL replaced the versions that
     removed them, at a node that had not received these versions."""
     uncounted: set[Effect] = field(default_factory=set)
-    """The increments in pages whose removal did not record their sum (R47)."""
+    """The increments in pages whose removal did not record their sum."""
     sources: set[ModelVersion] = field(default_factory=set, repr=False)
     """The versions that it was made from, directly or not."""
     is_eviction: bool = False
     evicted: set[ModelVersion] = field(default_factory=set, repr=False)
-    """The evicted versions that the next SET or DEL removes, too (R45)."""
+    """The evicted versions that the next SET or DEL removes, too."""
     left_out: set[ModelVersion] = field(default_factory=set, repr=False)
     """The versions that it has replaced without joining them, because they had lost to
     an eviction."""
@@ -172,7 +172,7 @@ def not_evicted(
     versions: Sequence[ModelVersion], evictions: Sequence[ModelVersion]
 ) -> list[ModelVersion]:
     """
-    Return the versions that no eviction has replaced (R45).
+    Return the versions that no eviction has replaced.
 
     A version includes all effects that it has seen.  So a version that is concurrent
     with an eviction keeps the whole value, never only a part.
@@ -184,7 +184,7 @@ def demand_left_out(
     siblings: Sequence[ModelVersion], lost: Sequence[ModelVersion]
 ) -> None:
     """
-    Check which siblings a join leaves out (R45): it may leave out a sibling only if
+    Check which siblings a join leaves out: it may leave out a sibling only if
     that sibling adds nothing to an evicted value, and the evicting side has written
     later.  It must leave out a sibling that only renews the evicted value.
     """
@@ -198,7 +198,7 @@ def demand_left_out(
         evicted = {old for other in later for old in other.evicted}
         had = {effect for old in evicted for effect in old.added}
         if model in lost:
-            # Plain values compete by their timestamps (R5).
+            # Plain values compete by their timestamps.
             last = max([v.write.ts for v in evicted], default=0)
             new = model.live - model.unsure - had
             new = {e for e in new if not is_plain(e.origin) or e.origin.ts > last}

@@ -1,5 +1,5 @@
 """
-The specification of a CRDT's TTL, in terms of the commands that made the value (R32).
+The specification of a CRDT's TTL, in terms of the commands that made the value.
 
 A version has the TTL that its commands have set, or else inherits its TTL.  Among
 siblings, discard each TTL that another sibling has seen and changed.  The longest
@@ -37,7 +37,7 @@ from .oracle import Write, covered, shown_of
 def plain_ttl(write: Write) -> Ttl:
     """
     Return a plain value's TTL.  It is identified by timestamp and expiry, so renewals
-    that share both give equal ``Ttl`` objects (R31).
+    that share both give equal ``Ttl`` objects.
     """
     return Ttl(write.expires, write.ts, write)
 
@@ -67,10 +67,9 @@ def allowed_ttls(
     Return the TTLs that a CRDT with these siblings may have; several only after a
     fault.
 
-    :param ignored: writes that a merge may ignore as too old (R34).
-    :param lingering: siblings whose TTL may apply although their items are gone (R47).
-    :param may_prune: whether the increments of old writers may be summed into one
-        (R34).
+    :param ignored: writes that a merge may ignore as too old.
+    :param lingering: siblings whose TTL may apply although their items are gone.
+    :param may_prune: whether the increments of old writers may be summed into one.
     """
     joined = joined_siblings(siblings)
     if len(joined) < 2:
@@ -150,7 +149,7 @@ def _may_have_changed(other: ModelVersion, ttl: Ttl) -> bool:
     if other.ttls == {ttl} or is_plain(other.write):
         return False
     # Look at the past, too: the past of a SET or DEL can have writes that its client
-    # has seen, but that its node has not received (R33).
+    # has seen, but that its node has not received.
     is_after = ttl.origin is not None and covered(ttl.origin, other.write.past)
     return is_after or _has_seen(other, ttl)
 
@@ -171,7 +170,7 @@ class BeforeCommands(NamedTuple):
     bounds: Bounds
     keeps_head: bool = False
     """Whether the node may lack pages of the collection.  It then keeps the head, the
-    version under the key itself, even if it sees no items (R47)."""
+    version under the key itself, even if it sees no items."""
     has_field_ttls: bool = False
     """Whether the hash may be left with only expired fields, and so without a TTL."""
 

@@ -55,7 +55,7 @@ class Write:
 def is_compacted(write: Write, seals: Iterable[Write], floor: VersionVector) -> bool:
     """
     Return whether a replica may lack a write because it is, or was replaced by, a seal
-    that ``floor`` covers (R9).
+    that ``floor`` covers.
     """
     return any(
         (seal is write or after(seal, write))
@@ -74,7 +74,7 @@ def after(later: Write, earlier: Write) -> bool:
 
 def earlier_than(write: Write | Version) -> VersionVector:
     """
-    Return the past of a write without itself and the later writes of its batch (R21).
+    Return the past of a write without itself and the later writes of its batch.
     """
     return {**write.past, write.actor: write.counter - 1}
 
@@ -82,7 +82,7 @@ def earlier_than(write: Write | Version) -> VersionVector:
 def is_same_value(one: Write, other: Write) -> bool:
     """
     Return whether two writes have the same value and timestamp: they are one write, or
-    differ only by a change of the TTL (R31).
+    differ only by a change of the TTL.
     """
     return one.value is not None and (one.value, one.ts) == (other.value, other.ts)
 
@@ -104,14 +104,14 @@ def shown_of(live: Sequence[Write]) -> Write | None:
 def _ts_among(write: Write, live: Sequence[Write]) -> int:
     """
     Return the timestamp with which a write competes against its siblings.  An eviction
-    ranks just below the latest evicted write that no other sibling has replaced (R45).
+    ranks just below the latest evicted write that no other sibling has replaced.
     """
     times = [-1 if write.evicted else write.ts]
     for entry in write.evicted:
         actor, counter, ts = entry
         others = [w for w in live if w.ts >= 0 and entry not in w.evicted]
         if all(w.past.get(actor, 0) < counter for w in others):
-            # A freed value keeps its timestamp (R46).
+            # A freed value keeps its timestamp.
             times.append(ts if write.value else max(ts - 1, 0))
     return max(times)
 
@@ -140,12 +140,12 @@ class Oracle:
         self.unfinished: dict[Dot, Dot] = {}
         """Maps each earlier write of an atomic batch to the batch's last write."""
         self.renewals: set[Dot] = set()
-        """Writes that change only the expiry of a value, as a client asked (R31)."""
+        """Writes that change only the expiry of a value, as a client asked."""
         self.evictions: set[Dot] = set()
-        """Writes by which nodes have evicted keys (R45)."""
+        """Writes by which nodes have evicted keys."""
         self.unstored: set[Dot] = set()
         """The seals (tombstones of compaction) that are stored only as part of a bulk
-        seal (R9)."""
+        seal."""
         self.crdt_keys: set[str] = set()
         """The keys that hold CRDTs.  Their values follow from their commands, not from
         timestamps: see ``checks/crdts.py``."""
@@ -157,8 +157,8 @@ class Oracle:
         Record a new write in the oracle, and check its dot and its causal past.
 
         :param foreign: the keys of other groups, whose pasts are not checked.
-        :raises AssertionError: if its dot was used before (R1), or its past is not
-            closed or names a write that was never made (R3).
+        :raises AssertionError: if its dot was used before, or its past is not
+            closed or names a write that was never made.
         """
         assert write.dot not in self.writes, f"{write.dot} was minted twice"
         for dot in write.past.items():
@@ -213,7 +213,7 @@ class Oracle:
         return _not_replaced(known)
 
     def named(self, key: str, vector: VersionVector) -> list[Write]:
-        """Return the siblings that a payload names: unstored seals are ignored (R9)."""
+        """Return the siblings that a payload names: unstored seals are ignored."""
         writes = [w for w in self.by_key.get(key, ()) if w.dot not in self.unstored]
         return _not_replaced([w for w in writes if covered(w, vector)])
 
@@ -223,7 +223,7 @@ class Oracle:
         """Return the sibling that a read shows; None if the key has no value."""
         live = self.live(key, vector, seals=seals)
         # Let a freed value (an expired one, without its bytes) compete as the original
-        # that it names (R46).
+        # that it names.
         freeing = [write for write in live if write.value and write.evicted]
         originals = [self.writes[write.evicted[0][:2]] for write in freeing]
         if freeing:

@@ -1,5 +1,5 @@
 """
-Members that stay away under load, until compaction goes on without them (R46).
+Members that stay away under load, until compaction goes on without them.
 
 Rule: R46, absent members.
 """

@@ -1,5 +1,5 @@
 """
-Scenarios in which CRDTs are changed while compaction drops their history (R34).
+Scenarios in which CRDTs are changed while compaction drops their history.
 
 Rule: R34, garbage collection in CRDTs.
 """

@@ -1,5 +1,5 @@
 """
-A cache that fills the cap of its nodes, and evictions at chosen moments (R45).
+A cache that fills the cap of its nodes, and evictions at chosen moments.
 
 Rule: R45, eviction.
 """

@@ -1,6 +1,6 @@
 """
 Redis clients that act on replies which several primaries give: they take ids from a
-counter (R48), or read a list and later trim or edit it (R49).
+counter, or read a list and later trim or edit it.
 
 They pause between their commands, so later operations and faults fall in between.
 

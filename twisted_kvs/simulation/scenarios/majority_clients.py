@@ -1,6 +1,5 @@
 """
-Redis clients of majority keys at all nodes, through all later faults of a history
-(R53).
+Redis clients of majority keys at all nodes, through all later faults of a history.
 
 No command may miss an acknowledged write, and no lock may get two holders.  Neither a
 partition nor a crash excuses that: only a fault of ``excuses/votes.py`` between

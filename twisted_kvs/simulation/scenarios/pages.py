@@ -1,5 +1,5 @@
 """
-Scenarios in which values outgrow their keys and pages on several sides (R47).
+Scenarios in which values outgrow their keys and pages on several sides.
 
 Rules: R34, garbage collection in CRDTs; R45, eviction; R47, pages.
 """
@@ -62,7 +62,7 @@ class PageScenarios:
     def delete_beside_eviction(self, node: int, draw: int) -> None:
         """
         One side of a partition reads, renews or changes a CRDT.  The other side evicts
-        it, and deletes or changes it before or afterwards (R45).
+        it, and deletes or changes it before or afterwards.
         """
         rng, testbed, crdts = Random(draw), self._testbed, self._crdts
         key = crdts.key(0)
@@ -87,7 +87,7 @@ class PageScenarios:
     def delete_while_folding(self, node: int) -> None:
         """
         One side of a partition adds to a CRDT, and merges its old writers.  The other
-        side has restarted and so merges no writers; it deletes the CRDT (R34).
+        side has restarted and so merges no writers; it deletes the CRDT.
         """
         testbed, crdts, key = self._testbed, self._crdts, self._crdts.key(0)
         for names in NAMES, "y":

@@ -1,5 +1,5 @@
 """
-Scenarios of upgrades from the last release, and of rollbacks to it (R29).
+Scenarios of upgrades from the last release, and of rollbacks to it.
 
 Rule: R29, protocol version.
 """

@@ -98,7 +98,7 @@ class Scenarios:
 
     @operation
     def lose_only_copy(self, target: int, key: int, found: bool = False) -> None:
-        """The only disk with a write is lost; ``found`` restores it (R28)."""
+        """The only disk with a write is lost; ``found`` restores it."""
         self.injector.cut_off(target)
         self.clients.put(0, target, key)
         self.cluster.advance(1.0)
@@ -116,7 +116,7 @@ class Scenarios:
     def give_up_on_both_sides(self, alone: int, key: int) -> None:
         """
         The sides of a partition remove each other, and give up writes that only the
-        other side has, such as a delete (R28).
+        other side has, such as a delete.
         """
         self.clients.put(1, alone + 1, key)
         self.cluster.advance(REPLICATED_S)
@@ -140,7 +140,7 @@ class Scenarios:
         """Return whether a node has a write that no other node has."""
         nodes = self.cluster.nodes
         durable = [node.replica.durable for n, node in nodes.items() if n != name]
-        # Stop at their cuts: they may have given this write up as lost (R28).
+        # Stop at their cuts: they may have given this write up as lost.
         others = [below(one.vv, one.cuts) for one in durable]
         return name in nodes and not leq(
             nodes[name].replica.durable.vv, joined(*others)
@@ -148,7 +148,7 @@ class Scenarios:
 
     @operation
     def isolate_proxies(self, key: int) -> None:
-        """Clients read at proxies that are cut off from all replicas (R15)."""
+        """Clients read at proxies that are cut off from all replicas."""
         proxies = self.testbed.proxies()
         at = self.compacting_replica()
         if len(proxies) < 2 or at is None:
@@ -166,7 +166,7 @@ class Scenarios:
     def copy_without_snapshots(self, node: int, key: int) -> None:
         """
         A node with an empty disk copies all data from peers that keep closing their
-        snapshots (R7).
+        snapshots.
 
         Meanwhile clients write and delete, and the others compact that.
         """
@@ -200,7 +200,7 @@ class Scenarios:
         All replicas are removed one after the other, while they run.
 
         The nodes that replace them must not serve before they have what all old
-        replicas had (R15).
+        replicas had.
         """
         self.injector.heal()
         self.injector.end_noise()
@@ -265,7 +265,7 @@ class Scenarios:
     def drop_writes_at_proxy(self, node: int, key: int) -> None:
         """
         A cut-off proxy stores writes, and drops them once all replicas but one have
-        fetched them.  That replica is unreachable meanwhile, and then returns (R12).
+        fetched them.  That replica is unreachable meanwhile, and then returns.
         """
         proxies = self.testbed.proxies()
         at = self.compacting_replica()
@@ -290,9 +290,9 @@ class Scenarios:
     @operation
     def restore_deleted_key(self, node: int, key: int) -> None:
         """
-        A node is restored from a backup with a key whose delete is compacted (R10).
+        A node is restored from a backup with a key whose delete is compacted.
 
-        A reader of the feed has that key, too, and was away meanwhile (R26).
+        A reader of the feed has that key, too, and was away meanwhile.
         """
         self.clients.put(0, node, key)
         self.cluster.advance(REPLICATED_S)

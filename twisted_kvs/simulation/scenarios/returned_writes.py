@@ -1,5 +1,5 @@
 """
-The scenario of a write that is given up as lost, and then returns (R28).
+The scenario of a write that is given up as lost, and then returns.
 
 Rule: R28, lost writes.
 """

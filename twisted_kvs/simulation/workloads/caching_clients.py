@@ -1,5 +1,5 @@
 """
-Redis clients that cache keys until their node invalidates them (R51).
+Redis clients that cache keys until their node invalidates them.
 
 They stay while the next operations of a history write and inject faults.  A cached
 value must be invalidated once the replica that serves the feed shows another value.  A
@@ -71,7 +71,7 @@ class CachingClients:
         self._send(cache, "", "CLIENT", "TRACKING", "ON")
         self._read(cache, self._clients.keys)
         self._clients.put(client, other, key)
-        # Wait for the replies: the pull for a first command (R25) would delay the
+        # Wait for the replies: the pull for a first command would delay the
         # commands of the next operation.
         self._cluster.advance(
             INVALIDATION_S, until=lambda: not cache.awaited or cache not in self._caches

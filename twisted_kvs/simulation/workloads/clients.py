@@ -139,7 +139,7 @@ class Clients:
 
     @operation
     def repeat(self, client: int, node: int) -> None:
-        """A client sends an earlier write again with the same request id (R22)."""
+        """A client sends an earlier write again with the same request id."""
         at = self._node_at(self.at(node))
         idle = [s for s in self.sessions if s.last_write and s.request is None]
         if idle and at is not None:
@@ -183,7 +183,7 @@ class Clients:
 
     @operation
     def import_siblings(self, client: int, node: int, key: int) -> None:
-        """A client imports all keys in one batch, one with losing siblings (R21)."""
+        """A client imports all keys in one batch, one with losing siblings."""
         name, writes = self.key(key), []
         for one in self.keys:
             self.serial += 1
@@ -247,7 +247,7 @@ class Clients:
 
     @operation
     def write_in_one_turn(self, client: int, node: int, draw: int) -> None:
-        """All clients make random writes at one node in one reactor turn (R3)."""
+        """All clients make random writes at one node in one reactor turn."""
         rng, names = Random(draw), [*self.keys, *SPARE_KEYS]
         if draw % 2:
             # In a partition, their payloads then name different missing writes.
@@ -432,7 +432,7 @@ class Clients:
             needed = request.given.vector.items()
             new = [actor_name(dot[0]) for dot in needed if not covers(request.had, dot)]
             if request.operation is Operation.KEYS:
-                # A page also needs the writes that its keys come after (R24).
+                # A page also needs the writes that its keys come after.
                 durable = request.node.replica.durable
                 new += map(actor_name, lacking(durable.clock, durable.vv))
             if request.options.max_staleness_s is not None:

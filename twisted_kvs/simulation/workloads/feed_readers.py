@@ -1,5 +1,5 @@
 """
-Readers of the change feed: they follow a node, leave, and resume at another (R26).
+Readers of the change feed: they follow a node, leave, and resume at another.
 
 Each keeps a copy of the keys and its last checkpoint, and receives a page (a batch of
 changes) after every operation of a history.  It is away while its node is dead,

@@ -1,5 +1,5 @@
 """
-Clients that keep a stream of the change feed open, also at a proxy (R26).
+Clients that keep a stream of the change feed open, also at a proxy.
 
 Rule: R26, feed.
 """

@@ -1,5 +1,5 @@
 """
-Redis clients that load, delete and call libraries of functions (R61).
+Redis clients that load, delete and call libraries of functions.
 
 Each load has new code, whose function returns the number of that load.  A call must
 show a change that may have run.  That change must be the latest: no acknowledged change

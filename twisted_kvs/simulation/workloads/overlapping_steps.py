@@ -1,5 +1,5 @@
 """
-Redis clients whose long steps overlap with each other, and with short ones (R52).
+Redis clients whose long steps overlap with each other, and with short ones.
 
 A long step is a transaction that uses a key, computes, and uses more keys.  Some also
 lock a key that an HTTP client writes meanwhile, so that their snapshots become

@@ -1,5 +1,5 @@
 """
-Redis clients that publish and subscribe at all nodes (R36).
+Redis clients that publish and subscribe at all nodes.
 
 Subscribers stay for the rest of a history, so they also get what comes late.
 

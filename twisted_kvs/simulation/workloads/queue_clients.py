@@ -50,7 +50,7 @@ Script: TypeAlias = Generator[QueueCall | Move | float, object, None]
 pause."""
 SIZES = (0, 0, 200, 200, 900, 900, 2100)
 """The bytes of elements, from each size class of lists.  The largest size does not fit
-under the list's own key, and so is always stored in a row, an internal key (R42)."""
+under the list's own key, and so is always stored in a row, an internal key."""
 PAUSES_S = (0, 0, 0.002, 0.02, 0.15, 0.6)
 TIMEOUTS_S = (0, 0, 0.01, 0.2, 1.5)
 BURST = 12

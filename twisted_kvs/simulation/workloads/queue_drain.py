@@ -136,7 +136,7 @@ class QueueDrain:
     def _unstable_head(self) -> str | None:
         """
         Describe a head that names lost elements and is not stable; None if there is
-        none.  A pop removes such elements only from a stable head (R42).
+        none.  A pop removes such elements only from a stable head.
         """
         for process in self._replicas():
             for key in _LISTS:

@@ -1,5 +1,5 @@
 """
-Producers and consumers of streams with a consumer group (R50).
+Producers and consumers of streams with a consumer group.
 
 They pause between their commands, so later operations and faults fall in between.
 ``checks/consumer_groups.py`` judges the record of their calls.

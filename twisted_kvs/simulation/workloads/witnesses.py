@@ -1,5 +1,5 @@
 """
-Redis clients that depend on writes which were answered before their commit (R55).
+Redis clients that depend on writes which were answered before their commit.
 
 The operation ``witness`` starts a client at each node, which writes a new key and reads
 the keys of all these clients.  A client may see a key before any disk has it.  It must

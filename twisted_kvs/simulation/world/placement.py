@@ -1,5 +1,5 @@
 """
-The one group that a history follows when its machines are split (G8).
+The one group that a history follows when its machines are split.
 
 Groups exchange nothing, so a machine that has split runs only the process of this
 group. The group has all keys of the history but a few, which leave with a split.
@@ -43,7 +43,7 @@ class Placement:
 
 
 class GroupPayloads(PayloadCodec):
-    """Payloads with a part for each group, as at real nodes (G5)."""
+    """Payloads with a part for each group, as at real nodes."""
 
     def __init__(self, slot_range: SlotRange, secrets: Secrets) -> None:
         own = secrets.labelled(slot_range.label)

@@ -1,5 +1,5 @@
 """
-The sites of a cluster, and the distance between them (R39).
+The sites of a cluster, and the distance between them.
 
 Rule: R39, sites.
 """
