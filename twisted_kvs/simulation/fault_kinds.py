@@ -1,7 +1,7 @@
 """
 The kinds of faults: the operations that cause each, and the event that shows it.
 
-A planned fault that has not happened by the end of a history is provoked. If it has
+A planned fault that has not happened by the end of a history is provoked.  If it has
 still not happened, the history fails.
 """
 

@@ -35,7 +35,7 @@ class Mode:
     """One feature of the store, and how a history tests it."""
 
     name: str
-    """Also the flag of ``kvs simulate``."""
+    """The name of the mode, which is also its flag in ``kvs simulate``."""
     percent: int
     """The percentage of histories that draw this mode, if no flag names one."""
     workloads: tuple[Form, ...]
@@ -48,8 +48,10 @@ class Mode:
     scenarios: tuple[Form, ...] = ()
     """Each is drawn with the operations of the first kind of fault that it needs."""
     causes: tuple[Form, ...] = ()
-    """Drawn like scenarios, but a short history uses one of these to cause the
-    fault."""
+    """
+    Operations that are drawn like scenarios, but a short history uses one of them to
+    cause the fault.
+    """
     aftermath: tuple[Form, ...] = ()
     """In a short history, these follow each fault that ``causes`` did not cause."""
     commands: tuple[Form, ...] = ()

@@ -45,7 +45,10 @@ BATCH = 5
 LARGE_HISTORY = "large"
 """The flag that leaves out the small histories."""
 LARGE_EVERY = 8
-"""One in so many seeds has a large history: both kinds then take about as long."""
+"""
+One in this many seeds has a large history.  The small and the large histories then
+take about the same time in total.
+"""
 COMPARISON_SHARE = 0.1
 """The fraction of large histories that are comparisons, if no mode is given.  They
 take about a fifth of the time."""

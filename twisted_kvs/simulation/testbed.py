@@ -121,8 +121,8 @@ class Testbed:
     def has_all(self, node: Node) -> bool:
         """Return whether a replica serves, and has all that any running node has."""
         durable, others = node.replica.durable, self.cluster.nodes.values()
-        # Ask all nodes for cuts, the limits of lost writes: if the process that
-        # made a cut has ended, only proxies may know it.
+        # Ask all nodes for cuts, the counters above which writes were given up as lost.
+        # If the process that made a cut has ended, only proxies may know the cut.
         lost = {actor for other in others for actor in other.replica.durable.cuts}
         has_writes = durable.vv == self.joined_vv() and lost <= durable.cuts.keys()
         return has_writes and node.replication.standing.serves

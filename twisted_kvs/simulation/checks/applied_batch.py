@@ -1,5 +1,8 @@
 """
-The state that a batch of writes has read: its node's state, or a long step's snapshot.
+Gives the checkers the state that a batch of writes has read.
+
+That is usually the state of the batch's node.  A long step (a slow command or
+transaction, which runs across several reactor turns) has read an older snapshot.
 """
 
 from __future__ import annotations
@@ -24,7 +27,7 @@ class AppliedBatch:
         replica = process.node.replica
         self._read = replica.antichains.applied
         self.vv: VersionVector = replica.applied.vv
-        """Covers the writes that the batch has seen or made."""
+        """The version vector of the writes that the batch has seen or made."""
         self.had_all = replica.has_all()
         self.wall_us = self.ts = process.node.runtime.wall_us()
         """``wall_us`` is the time that the commands saw; ``ts`` is the timestamp of

@@ -1,8 +1,9 @@
 """
-Checks that one primary decides all conditional writes of a key.
+Checks that of two conditional writes which exclude each other, only one succeeds.
 
-Two conditional writes of a key are never concurrent, wherever clients send them.  Only
-the faults in ``promises.TWO_WINNERS`` excuse two winners.
+One primary decides all conditional writes of a key.  So two that succeed are never
+concurrent, wherever clients send them.  Only the faults in ``promises.TWO_WINNERS``
+excuse two winners.
 
 Rules: R23, the primary; R46, absent members.
 """
@@ -35,8 +36,8 @@ class ConditionalWriteChecks:
 
     def on_version(self, node: Node, version: Version) -> None:
         """
-        Check that a node accepts a conditional write only if it has the key's earlier
-        ones.
+        Check that a node accepts a conditional write only if it has all earlier
+        conditional writes of that key.
         """
         now, find = self._cluster.clock.seconds(), self._timeline.find
         excuse = find(TWO_WINNERS, since=now - SETTLED_S, clients=[node.me])

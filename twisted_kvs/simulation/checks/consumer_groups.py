@@ -1,9 +1,14 @@
 """
-Checks the promise of ``docs/reference/streams.md`` against the calls of clients.
+Checks that a consumer group delivers each entry of a stream once, and loses none.
 
-An entry is known by its id, since a repeated ``XADD`` may add a job twice.  The last
-calls of a stream read its undelivered entries, list its pending entries and all its
-entries, and remove the stream or its consumer group.
+* The stream has each entry whose ``XADD`` succeeded, under an id of its own.
+* Each entry is delivered, and stays pending until a consumer acknowledges it.
+* ``XREADGROUP`` delivers no entry twice, unless a fault excuses that.
+
+``docs/reference/streams.md`` makes these promises.  The checker judges the recorded
+calls of clients.  It identifies an entry by its id, since a repeated ``XADD`` may add
+a job twice.  The last calls of a stream read its undelivered entries, list its pending
+entries and all its entries, and remove the stream or its consumer group.
 
 Rule: R50, consumer groups.
 """
@@ -19,7 +24,10 @@ from .queues import QueueChecks
 
 
 class ConsumerGroupChecks(QueueChecks):
-    """Judges the calls of one stream; the same faults excuse deliveries and pops."""
+    """
+    Judges the calls of one stream.  The faults that excuse a second pop of a job also
+    excuse a second delivery of an entry.
+    """
 
     def check(self) -> None:
         *_, pending, listing, removal = self._calls
@@ -98,8 +106,8 @@ class ConsumerGroupChecks(QueueChecks):
 
     def _excuse_for_redelivery(self, read: QueueCall) -> Cause | None:
         """
-        Return a fault that may have kept a delivery from a later primary, or has killed
-        the consumer's node before it could confirm the reply.
+        Return a fault that may have kept a later primary from learning of a delivery,
+        or has killed the consumer's node before it could confirm the reply.
         """
         writes = self._log.stream_writes.get(read.key, [])
         later = sorted({node for at, node in writes if at >= read.sent})

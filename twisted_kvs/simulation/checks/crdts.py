@@ -1,19 +1,20 @@
 """
-Checks CRDTs against the specification in ``model/crdt_spec.py`` (R32 to R34).
+Checks that a CRDT shows what its commands add up to, however its siblings were merged.
 
-Whenever a node changes, each CRDT must show exactly the effects of the writes that the
-node's version vector covers, and have the TTL that ``model/crdt_ttl.py`` allows.
+Whenever a node changes, each CRDT must show exactly the effects (additions and
+increments) of the writes that the node's version vector covers.  ``model/crdt_spec.py``
+specifies these effects, and ``model/crdt_ttl.py`` the allowed TTLs.
 ``CrdtChecks.bounds`` has the exceptions, which apply to single effects;
 ``docs/guide/guarantees.md`` names each of them.
 
-A large collection has its items in pages, and a head under its key.  The same
-model applies.  Each method that allows such a collection a further deviation mentions
-pages in its docstring.
+A large collection has its items in pages, and a head under its key.  The same model
+applies.  Each method that allows such a collection a further deviation mentions pages
+in its docstring.
 
 Each stored version has a ``ModelVersion``, with each ``Effect`` that it has seen.
 
-Rules: R5, winner; R32, join; R34, garbage collection in CRDTs; R45, eviction;
-R47, pages; R63, TTLs of fields.
+Rules: R5, winner; R32, join; R33, changes of CRDTs; R34, garbage collection in CRDTs;
+R45, eviction; R47, pages; R63, TTLs of fields.
 """
 
 from __future__ import annotations
@@ -118,7 +119,7 @@ def _is_emptied_head(siblings: Antichain) -> bool:
 
 
 def _expiries(whole: bytes | None) -> dict[str, float]:
-    """Return when each item of a whole value expires; inf: never."""
+    """Return the expiry time of each item of a value; infinity if it has no TTL."""
     times = {name.decode(): at for name, at in expiries_of(whole or b"").items()}
     return {item: times.get(item, math.inf) for item in numbers_of(whole)}
 
@@ -194,7 +195,8 @@ class CrdtChecks:
             known, Bounds(bounds.must - lacked, bounds.may | lacked)
         )
         ttls = self._check_ttl(siblings, known, bounds)
-        # The primary's write of expired fields removes nothing, however late it is.
+        # A write of the hash without commands is the primary's cleanup of expired
+        # fields.  It removes nothing, however late it is.
         if has_expired(ttls, now) and (commands or write.key != HASH):
             model.remove()
             model.uncounted |= model.added if paging else set()
@@ -249,7 +251,7 @@ class CrdtChecks:
     def _run(
         self, model: ModelVersion, words: Words, expiries: dict[str, float]
     ) -> None:
-        """:param expiries: those of the fields; this keeps them up to date."""
+        """:param expiries: the expiry time of each field; this method updates it."""
         if words[0] == SETS_TTL:
             set_ttl(model, words[2], float(words[3]))
             expiries[words[2]] = float(words[3])
@@ -275,7 +277,7 @@ class CrdtChecks:
         return FieldExpiries(ttls, self._field_ttls if is_hash else (), effects, bounds)
 
     def _unexpired(self, known: Sequence[ModelVersion], bounds: Bounds) -> Bounds:
-        """Return bounds in which a field is optional if any clock may expire it."""
+        """Return bounds in which a field is optional if it has expired by any clock."""
         return self._fields(known, bounds).unexpired(self._oracle.latest_us())
 
     def _new_model(self, process: Process, write: Write, now: int) -> ModelVersion:
@@ -407,7 +409,8 @@ class CrdtChecks:
         writers: set[object] = set()
         for write in writes:
             if is_plain(write):
-                # All plain values count as one writer, and so does each expiry.
+                # All plain values together count as one writer.  Each of their distinct
+                # expiry times counts as another.
                 writers.update(["plain", write.expires])
             elif write.ts >= 0:
                 writers.add(both_actors(write.actor))
@@ -526,9 +529,11 @@ class CrdtChecks:
         self, known: Sequence[ModelVersion], siblings: Sequence[Version | Write]
     ) -> tuple[set[Effect], set[Effect]]:
         """
+        Return what the evicted writers of revived pages did, as (removed effects, added
+        effects).
+
         An eviction replaces only a collection's head, so a concurrent write can bring
-        its pages back.  Return what the evicted writers of such pages did, as (removed
-        effects, added effects).
+        its pages back.
         """
         gone, added = set[Effect](), set[Effect]()
         evictions = [old for old in known if old.is_eviction]

@@ -1,8 +1,9 @@
 """
-Checks the delivery of pub/sub messages against ``docs/reference/pubsub.md``.
+Checks that a subscriber gets each pub/sub message at most once, and in order.
 
-Every message has a unique text.  No event excuses a message that comes twice, out of
-the order in which its node published it, or although its command has failed.
+``docs/reference/pubsub.md`` makes these promises.  Every message has a unique text.  No
+fault excuses a message that comes twice, out of the order in which its node published
+it, or although its command has failed.
 
 Rule: R36, pub/sub and keyspace notifications.
 """

@@ -1,5 +1,7 @@
 """
-The checker ``errors``: a history logs no critical error, and leaves none unhandled.
+Checks that a history logs no critical error, and leaves none unhandled.
+
+The name of this checker is ``errors``.
 
 Invariant: the garbage collector does not run during a history.  It would report the
 errors of earlier histories, at a moment that no seed decides.  So all objects that the

@@ -93,6 +93,6 @@ def commands_of(accepted: Accepted, key: str) -> list[tuple[Words, object]]:
         if isinstance(outcome, list)
         for (name, words, *_), reply in zip(step.commands, outcome, strict=False)
         if key.encode() in words and not isinstance(reply, KVSError)
-        # The primary's own write changes nothing that a client sees.
+        # Skip the primary's cleanup of expired fields: clients see no change.
         if name.decode().lower() != DROP_EXPIRED.name
     ]

@@ -18,13 +18,16 @@ from twisted_kvs.simulation.world.cluster import Process
 
 
 class GroupChecks:
-    """Checks that each process keeps to its group."""
+    """Checks that each process stores and names only the writes of its own group."""
 
     def __init__(self) -> None:
         self._groups: dict[Actor, int] = {}
 
     def check(self, process: Process) -> None:
-        """Check a process that has changed."""
+        """
+        Check that a process stores no key of another group, and names no writer that
+        has split further than itself.  Call this when the process has changed.
+        """
         state, groups = process.node.replica.applied, process.slot_range.groups
         with checking("groups"):
             for actor in (*state.vv, *state.clock):

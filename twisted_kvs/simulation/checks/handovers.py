@@ -1,5 +1,8 @@
 """
-Checks the stop of a primary whose successors have sick disks, or stop too.
+Checks that a primary which stops hands its writes over, or logs why it cannot.
+
+Its successors, the replicas that could take over, have full or stalled disks in these
+cases, or stop too.
 
 Invariant: if the successors recover in time, one of them gets the primary's writes.  If
 the primary gives up, its log names a fault that the named replica really had.
@@ -22,7 +25,10 @@ from twisted_kvs.simulation.world.cluster import SimulatedCluster
 
 
 class Ailment(enum.Enum):
-    """What is wrong with a successor; the value finds its name in a log line."""
+    """
+    The fault of a successor.  The value is a pattern that finds the successor's name in
+    a log line.
+    """
 
     FULL_DISK = r"the disk of (\S+) is full"
     STALLED_DISK = r"the disk of (\S+) stalls"

@@ -1,8 +1,10 @@
 """
-Checks the losing siblings that a bulk load restores.
+Checks that a bulk load restores the conflicts of a backup with the same winners.
 
-* Each is concurrent with its winner, and they rank in the order of the backup.
-* Each has a later dot of the winner's actor, so no vector covers it without the winner.
+* Each losing sibling is concurrent with its winner.  The siblings rank in the order of
+  the backup.
+* Each losing sibling has a later dot of the winner's actor, so no version vector covers
+  it without the winner.
 
 Rule: R21, batches.
 """

@@ -42,8 +42,10 @@ class IdempotencyChecks:
 
     def __init__(self, facts: Facts) -> None:
         self._renewals = facts.oracle.renewals
-        """The dots of renewals, which store a value again though no request ran
-        twice."""
+        """
+        The dots of renewals (changes of a TTL), which store a value again though no
+        request ran twice.
+        """
         self._cluster, self._timeline = facts.cluster, facts.timeline
         self._events, self._verdicts = facts.events, facts.verdicts
         self._ids: dict[bytes, str] = {}
@@ -112,7 +114,8 @@ class IdempotencyChecks:
             execution = _Execution(version.dot, now)
             first = self._first_runs.setdefault(value, execution)
             timestamps = self._timestamps.setdefault(value, set())
-            # Skip a known timestamp: it means only a new TTL.
+            # Skip a known timestamp: a change of the TTL writes the value again, with
+            # its old timestamp.
             is_renewal = version.dot in self._renewals
             is_new = version.ts not in timestamps and not is_renewal
             if timestamps and is_new:

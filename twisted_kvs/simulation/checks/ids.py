@@ -27,7 +27,7 @@ class IdChecks:
         self._first_calls: dict[object, QueueCall] = {}
 
     def returned(self, call: QueueCall, number: int) -> None:
-        """Check the reply to an increment."""
+        """Check that no earlier increment of the key has returned ``number``."""
         # Skip a recently evicted counter: it begins again wherever the eviction
         # arrives.
         since = call.sent - CONVERGE_S

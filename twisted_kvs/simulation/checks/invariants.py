@@ -1,10 +1,12 @@
 """
-The invariants of a replica and its storage, checked after every time step.
+Checks after every time step that a replica stores what its version vector claims.
 
 VV is the replica's version vector.  A live version is stored and not superseded.  To
-mint a version is to create it.  A cut is an actor's last counter before its lost
-writes.  Below the floor, a node has forgotten causal history.  A seal is a tombstone
-that wins against no concurrent value.
+mint a version is to create it.  The past of a write is the vector of all writes that it
+comes after.  An actor is the identity under which a process writes, and a cut is an
+actor's last counter before its lost writes.  Below the floor, a node has forgotten
+causal history.  A seal is a tombstone that wins against no concurrent value, and a bulk
+seal is one for many keys.
 
 * Closed: a vector that covers a write covers its past.
 * Closure: a write that VV covers is live here, or dominated by a live version, or
@@ -17,9 +19,9 @@ that wins against no concurrent value.
 * The past of a version is as it was written, or it was forgotten and the floor covers
   it.
 
-Each is checked for the applied state, which includes commits under way, and for the
-durable state, which clients and peers see.  After a split it holds for the keys of the
-replica's group.
+Each invariant is checked for the applied state, which includes commits under way, and
+for the durable state, which clients and peers see.  After a split it holds for the keys
+of the replica's group.
 
 Rules: R3, write; R6, knowledge, applied and durable; R21, batches; R28, lost writes;
 R52, long steps.

@@ -1,5 +1,5 @@
 """
-Checks that a store's counts of keys agree with a listing.
+Checks that a store's counts of keys, and of keys with a TTL, agree with a listing.
 
 Rules: R24, lists; R63, TTLs of fields.
 """
@@ -28,8 +28,8 @@ def check_key_counts(node: Node) -> None:
     for key, siblings in node.replica.antichains.lister()(BEFORE_ENCODED):
         passed_us = wall_us
         if any(has_field_ttls(one.value) for one in siblings):
-            # A join may end at a time that no sibling has, and then counts until the
-            # primary writes it.
+            # A merged hash may expire at a time that none of its siblings has.  The
+            # store then counts the key until the primary has written it again.
             passed_us = max([v.expires for v in siblings if v.expires <= wall_us] + [0])
         if winner := visible(siblings, wall_us=passed_us):
             database, _ = database_and_name(key)

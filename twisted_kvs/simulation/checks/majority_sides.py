@@ -1,12 +1,13 @@
 """
-Which side of a partition may change majority keys, and which must answer for them.
+Checks that in a partition only the majority changes majority keys, and serves them.
 
 * A side without the majority changes no such key, not even by an eviction or a renewal.
 * A healthy majority answers for these keys, even if it lacks writes of other keys.
   Healthy means that its nodes reach each other, have one view and no fault, and that
   its replicas have every write of these keys.
 
-The sides follow from the network and processes, never from whom a node believes alive.
+The checker derives the sides from the network and the running processes, never from a
+node's belief about which members are alive.
 
 Rule: R53, majority keys.
 """
@@ -42,7 +43,10 @@ class MajoritySides:
         self._healthy_since: dict[Name, float] = {}
 
     def on_time_step(self) -> None:
-        """Check the new writes; call this after every time step."""
+        """
+        Check that no new write of a majority key comes from a minority.  Call this
+        after every time step.
+        """
         cluster, now = self._cluster, self._timeline.now
         views = {name: node.members.view for name, node in cluster.nodes.items()}
         if (topology := (set(cluster.network.faults.cuts), views)) != self._topology:

@@ -1,8 +1,9 @@
 """
-Checks the structure of collections in pages; ``crdts.py`` judges their items.
+Checks that all ways to read a large collection agree, and that unused pages are freed.
 
 A large collection has a head under its key, and its items in a tree of pages.  Its
-summary is its size and order, derived in memory.
+summary is its size and order, derived in memory.  This module checks that structure;
+``crdts.py`` judges the items.
 
 * A lookup of a name finds what a walk through all pages finds, also through the cache
   of decoded values (``OpenValues``).
@@ -80,7 +81,7 @@ def trees_in(versions: Iterable[Version | Write | None]) -> set[bytes]:
 
 
 def is_in_pages(name: str, addresses: Iterable[PageAddress]) -> bool:
-    """Return whether a name belongs into one of some pages."""
+    """Return whether the name of an item belongs in one of the given pages."""
     return path_of(name.encode()).startswith(tuple(path for _, path in addresses))
 
 

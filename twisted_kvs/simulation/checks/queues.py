@@ -1,10 +1,19 @@
 """
-Checks job queues against the recorded calls of their clients (R42 to R44).
+Checks that a job queue hands out each job exactly once, and in order.
 
-Every element is unique, and a history ends by popping all that is left. A fault excuses
-only the elements whose push or pop was near it in time.
+* Each acknowledged element is popped, deleted or evicted.  None is popped twice.
+* A popped element is put back only if the pop got no reply.
+* The elements of one producer keep the order of their pushes.
+* Blocked clients are served in the order of their arrival.  None stays blocked while
+  its list has an element, and none times out early or late.
+* No push or pop gets an error.
 
-Rules: R42, sequences and rows; R44, blocked clients; R55, early answers; R57, steps.
+The checker judges the recorded calls of the clients.  Every element is unique, and a
+history ends by popping all that is left.  A fault excuses only the elements whose push
+or pop was near it in time.
+
+Rules: R42, sequences and rows; R43, pops; R44, blocked clients; R55, early answers;
+R57, steps.
 """
 
 from __future__ import annotations
@@ -262,7 +271,10 @@ class QueueChecks:
             self._demand("order", holds, excuse, *lines)
 
     def _by_producer(self, jobs: Sequence[int]) -> list[list[int]]:
-        """Group the acknowledged jobs that were not put back by their connection."""
+        """
+        Group jobs by the connection that pushed them.  Leave out the jobs that were not
+        acknowledged, or were put back.
+        """
         groups: dict[int, list[int]] = {}
         for number in jobs:
             push = self._pushes[number]
@@ -332,7 +344,8 @@ class QueueChecks:
         self._verdicts.judges("queues: waiting", excuse)
         for number, (pop, *_) in self._pops.items():
             push = self._pushes[number]
-            # The commit takes a push from its site to the primary of the cluster.
+            # A push that was answered early leaves its site only with its commit, and
+            # so reaches the primary of the cluster that much later.
             nodes = filter(None, [push.node, *self._log.primaries.get(number, ())])
             is_remote = len(set(map(self._sites.get, nodes))) > 1
             window_s = self._log.early_answers.window_s if is_remote else 0
@@ -365,6 +378,7 @@ class QueueChecks:
         excuse = find(_REFUSES, call.sent - SILENT_S, end)
         excuse = excuse or find((*_OUTSIDE, Cause.STOP), call.sent, end, call.node)
         if call.error.startswith("UNKNOWN"):
-            # A replica keeps no long reply for the second copy of a request.
+            # Excuse a request that arrived twice: a replica does not keep a long reply,
+            # and so cannot give it again.
             excuse = excuse or find((Cause.DUPLICATE,), call.sent, end)
         self._demand("no error", not call.error, excuse, call)

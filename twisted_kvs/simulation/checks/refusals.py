@@ -40,20 +40,32 @@ class Requires(Flag):
 
     NOTHING = 0
     DISK = auto()
-    """It writes, and so may be refused if a disk is full."""
+    """The request writes, and so may be refused if a disk is full."""
     ANSWER = auto()
-    """It must not run twice, so it gets 504 or ``UNKNOWN`` if its replica is silent."""
+    """
+    The request must not run twice, so it gets 504 or ``UNKNOWN`` if its replica is
+    silent.
+    """
     REPLICA = auto()
-    """It depends on a stored value, so it is refused without a replica with all
-    data."""
+    """
+    The request depends on a stored value, so it is refused if no replica has all
+    data.
+    """
     MORE_GROUPS = auto()
-    """Its payload is from a machine with more groups, so its node may refuse it."""
+    """
+    The request's payload is from a machine with more groups, so its node may refuse
+    it.
+    """
     NEAR_PRIMARY = auto()
-    """It is a conditional HTTP write, whose limit of one second may be too short for
-    a far primary."""
+    """
+    The request is a conditional HTTP write, whose limit of one second may be too short
+    for a far primary.
+    """
     LARGE_RESULT = auto()
-    """It is a large HTTP read that its node has forwarded, so it is refused if the
-    result does not arrive in ``LARGE_READ_S``."""
+    """
+    The request is a large HTTP read that its node has forwarded, so it is refused if
+    the result does not arrive in ``LARGE_READ_S``.
+    """
     CRDT = DISK | ANSWER
     RENEWAL = DISK | REPLICA
     DECISION = DISK | ANSWER | REPLICA
@@ -115,7 +127,7 @@ class RefusalChecks:
             full = self._timeline.find((Cause.FULL_PENDING,), since=sent - DISK_RETRY_S)
             allowed[ErrorKind.FULL] = allowed[ErrorKind.FULL] or full
         if isinstance(result, Overloaded) and not allowed[ErrorKind.TRY_AGAIN]:
-            # Only over HTTP: a Redis client waits for a busy node.
+            # A busy node refuses only HTTP requests; a Redis client waits for it.
             busy = self._timeline.find((Cause.BUSY,), since=sent)
             allowed[ErrorKind.TRY_AGAIN] = busy
         part = "decisions" if needs & (Requires.ANSWER | Requires.REPLICA) else "plain"

@@ -13,7 +13,7 @@ from twisted_kvs.simulation.world.cluster import SimulatedCluster
 
 
 class SeedJoinChecks:
-    """A node has joined as soon as any view has named it."""
+    """Checks the nodes with seeds.  Such a node has joined once any view names it."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         self._cluster = cluster

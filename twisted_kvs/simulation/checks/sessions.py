@@ -1,5 +1,12 @@
 """
-The sessions of HTTP clients, and the checks of their reads and lists.
+Checks that an HTTP client reads its own writes, and never sees an older state again.
+
+* An answer without ``KVS-Stale`` shows each write that the client has made or seen, or
+  a write that replaces or beats it.
+* The causal payload of an answer covers the writes that the answer shows.
+* An answer is no more stale than its ``KVS-Staleness`` says.
+
+A ``Session`` records what one client knows.  ``ReadChecks`` judges its reads and lists.
 
 Rules: R9, delete; R20, retired actors; R25, staleness.
 """
@@ -48,7 +55,7 @@ class Session:
 
     payload: Payload = EMPTY_PAYLOAD
     payload_text: str = ""
-    """The causal payload as it was received: encoded, with retired actors abbreviated."""
+    """The causal payload as received: encoded, with retired actors abbreviated."""
     groups: int = 1
     """The number of groups of the machine that has issued the payload."""
     knows: VersionVector = field(default_factory=dict)
@@ -205,7 +212,10 @@ class ReadChecks:
         return request.forwards == self._cluster.network.forwards[request.node.me]
 
     def _check_nothing_left(self, request: OpenRequest) -> None:
-        """Check that the payload of a delete's 404 leaves the key no value."""
+        """
+        Check that a delete gets 404 only if the writes that its payload covers give the
+        key no value.
+        """
         oracle = self._oracle
         left = oracle.winner(request.key, request.session.payload.vector)
         # Allow an expired value that a bulk seal (one tombstone of compaction for many
@@ -219,7 +229,12 @@ class ReadChecks:
             )
 
     def _check_siblings(self, request: OpenRequest, keys: Mapping[str, object]) -> None:
-        """Check that a read's payload covers all siblings that its node has (H3)."""
+        """
+        Check that a read's payload covers all siblings that its node has.
+
+        If it covered only the winner, the client's next write would not replace the
+        losers, and one of them could be shown again.
+        """
         known, payload = request.node.replica.durable.vv, request.session.payload
         if request.operation is Operation.KEYS and self._timeline.now > request.sent:
             # Use the earlier vector: a listing may be read first, and then wait for
@@ -325,7 +340,7 @@ class ReadChecks:
         Check the value of a CRDT in an answer; return what the client knows from it.
 
         It must be the join of just the siblings that the payload covers; so it has all
-        that the session knows. ``crdts.py`` checks that the join is right.
+        that the session knows.  ``crdts.py`` checks that the join is right.
         """
         vector = request.session.payload.vector
         if fields:

@@ -1,5 +1,5 @@
 """
-Checks that compaction and catching up are safe.
+Checks that compaction changes no winner, and that a new replica serves no old data.
 
 * A write that is stable at a replica (all members have reported it) was made before
   every write of the same key that the replica lacks.  This is what makes it safe to
@@ -9,8 +9,8 @@ Checks that compaction and catching up are safe.
 * A seal, the tombstone that compaction writes, comes after the writes that its node has
   and no others, and hides no value.
 * A node that begins to serve has the writes that all replicas had when it was promoted.
-  To serve is to answer as a replica that has caught up.  If a replica restarts and
-  reaches no peer, it need have only those of the writes that it had before.
+  To serve is to answer as a replica that has caught up.  A replica that restarts and
+  reaches no peer needs only those of these writes that it had before the restart.
 
 Compaction need not wait for a write that a wrong clock has dated before an earlier
 delete of its key.
@@ -139,6 +139,9 @@ class StabilityChecks:
     def demand_not_reported(self, applied: AppliedBatch) -> None:
         """
         Check that a long step's node has reported no write that the step did not see.
+
+        Such a write could become stable, and the step would then write concurrently
+        with it.
         """
         writer = applied.process
         had = writer.node.replica.applied.vv

@@ -1,8 +1,9 @@
 """
-Checks which versions a write replaces: all that were seen, no unseen ones.
+Checks that a write replaces all versions that were seen, and no unseen version.
 
 * A write replaces every version of its key that the asked node had.
-* A write replaces nothing that neither its client nor a node that took part could know.
+* A write replaces only versions that its client, or a node that took part, could know.
+  Any other version is concurrent, and must stay as a sibling.
 
 Rules: R3, write; R13, proxy.
 """
@@ -27,9 +28,12 @@ class UnseenChecks:
         self._oracle = oracle
         self._events = events
         self._replaceable: dict[Dot, VersionVector] = {}
-        """What each write may replace: its node's version vector in that time step.  A
-        write of the node's second actor may also replace that actor's previous write
-        and its past."""
+        """
+        What each write may replace: its node's version vector in that time step.
+
+        A node makes a write that comes after missing writes under a second actor.  Such
+        a write may also replace that actor's previous write and its past.
+        """
 
     def on_version(self, node: Node, version: Version) -> None:
         """Record what a node has when it makes a write."""
@@ -40,7 +44,7 @@ class UnseenChecks:
         self._replaceable[version.dot] = had
 
     def check(self, request: OpenRequest, dots: Sequence[Dot]) -> None:
-        """Check the writes of an HTTP request."""
+        """Check which versions the writes of an HTTP request have replaced."""
         # Skip a write that was not recorded: a process takes another incarnation if one
         # of its commits fails.
         if dots[0] not in self._replaceable:

@@ -1,5 +1,5 @@
 """
-Runs a comparison, and judges its replies.
+Checks that a cluster replies as a control cluster without garbage collection does.
 
 Messages take different times in the two clusters.  The replies are still equal, because
 a key gets one command at a time, each side converges before the next round, and values
@@ -43,8 +43,10 @@ from .plans import (
 )
 
 CAP_BYTES = 4 * MIB
-"""Far above the size of the data, so that only the plan causes evictions, and the
-filter has no false positives."""
+"""
+The ``maxmemory`` of the nodes.  It is far above the size of the data, so that only
+the plan causes evictions, and the Bloom filter of evicted keys has no false positives.
+"""
 COMMIT_MS = 20
 """``KVS_REDIS_COMMIT_MS`` of every third tested cluster; well within ``PROMPT_S``."""
 _BUDGET = "replication.compaction.absence.EVICTIONS_SHARE"
@@ -108,7 +110,10 @@ class Comparison:
         self._log: list[tuple[str, str]] = []
         """Pairs of a key and a line; for a fault the key is empty."""
         self._keys: dict[str, Event | None] = {}
-        """The keys so far, each with the event that has ended its comparison."""
+        """
+        The keys used so far, each with the excuse, if any, that has ended its
+        comparison.
+        """
         self._expiring = {one.key for one in plan.commands if "@" in one.arguments}
         self._forgotten = ForgottenEvictions()
         self._shown_with: dict[tuple[str, str], set[str]] = {}
@@ -250,7 +255,7 @@ class Comparison:
         for key in self._keys:
             exists = got[reads_of(at, key)[0]] != _MISSING
             excuse = self._excuse_for_expiry(key)
-            # A head without items is listed until it is swept.
+            # An emptied collection with pages is listed until its head is swept.
             if self._forgotten.may_be_outdated(key) or (key in paged and not exists):
                 excuse, unsure_count = Event.PARTITION, unsure_count + 1
             if self._must_check("listings", excuse) and scanned.count(key) != exists:

@@ -31,8 +31,10 @@ PROMPT_S = 0.15
 LIMIT_S = 30
 _EXPIRY_MS = 245
 _LONG = "~" * 1500
-"""So long that a string is freed when it expires, and that an element gets a
-row."""
+"""
+A text so long that a string's bytes are freed when it expires, and that a list stores
+the element in a row, an internal key of its own.
+"""
 
 
 class Listing(NamedTuple):
@@ -43,7 +45,7 @@ class Listing(NamedTuple):
 
 
 class DrivenCluster:
-    """Takes faults and commands for nodes that are named by their numbers."""
+    """Applies faults and sends commands to nodes, which it knows by their numbers."""
 
     def __init__(self, plan: ComparisonPlan, settings: Settings) -> None:
         self.cluster = cluster = SimulatedCluster(plan.seed, settings=settings)

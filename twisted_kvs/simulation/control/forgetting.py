@@ -1,6 +1,10 @@
 """
 Tracks which plain values a forgotten eviction may remove or bring back.
 
+While a member is absent, a replica may forget the tombstones of evictions to save
+space.  When the member returns, its writes of the evicted keys may count as outdated,
+and are then dropped.  The control cluster forgets nothing, so these keys may differ.
+
 Rule: R46, absent members.
 """
 
@@ -18,6 +22,8 @@ waits for it again."""
 
 class ForgottenEvictions:
     """
+    Tracks the keys whose writes may count as outdated.
+
     A write can be outdated only for a replica that was apart from the writer, and knows
     an eviction of the key.  This follows from the plan, not from the state of a node.
     """

@@ -1,5 +1,5 @@
 """
-The plan of a comparison, and how a seed decides it.
+Draws the faults and commands of a comparison of two clusters from a seed.
 
 Gossip costs more than commands do, so many keys share the faults of a comparison.  Each
 key draws a few kinds of commands, and the phases in which it gets them.
@@ -25,16 +25,19 @@ KEYS, PHASES = 32, 7
 FAILOVER_S = 4.5
 """After this time in a phase, all nodes of a side agree on their primary."""
 GROWING = "growing"
-"""Marks the keys of collections from which no command removes an item."""
+"""A word in the keys of those collections from which no command removes an item."""
 
 
 class Profile(StrEnum):
-    """What a comparison is about."""
+    """The feature that a comparison tests."""
 
     EXPIRY = "expiry"
     EVICTION = "eviction"
     FORGETTING = "forgotten evictions"
-    """The tombstones of evictions exceed their budget at once."""
+    """
+    The tombstones of evictions exceed their budget at once, so replicas forget them
+    while a member is absent.
+    """
     PAGES = "pages against whole values"
 
 
@@ -166,12 +169,18 @@ _COLLECTIONS = *("hash", "set", "zset", "list") * 2, "stream"
 _TTLS_S = 1, 1, 4, 9, 15, 900
 _RENEW = "PEXPIREAT @{t}"
 _AT_ONE_PRIMARY = "LPOP", "RPOP", "ZPOPMIN", "LTRIM"
-"""These commands may run at the cluster's primary: by its clock, and after a
-failover that ends at another time in each cluster."""
+"""
+The commands that may run at the primary of the whole cluster, not of their site.
+They then go by that node's clock, and wait for a failover that ends at a different time
+in the two clusters.
+"""
 _PAIRS = ((0, 1), (2,)), ((0,), (1, 2)), ((0, 2), (1,))
 _APART = (0,), (1,), (2,)
 _SIDES = (*_PAIRS * 2, *[_APART] * 7, (REPLICAS,))
-"""Mostly ``_APART``: three concurrent versions need three separate sides."""
+"""
+The partitions to draw from.  Most are ``_APART``, because three concurrent versions
+need three separate sides.
+"""
 
 
 def reads_of(at: int, key: str) -> list[Command]:

@@ -29,7 +29,10 @@ from .events import Cause, Timeline
 
 @define(eq=False, repr=False, slots=False)
 class Destruction:
-    """Tells the timeline of lost only copies, and of writes at nodes with old state."""
+    """
+    Ends the strict part of a history when the only copy of a write is lost, or a node
+    with old state writes.
+    """
 
     _cluster: SimulatedCluster
     _timeline: Timeline

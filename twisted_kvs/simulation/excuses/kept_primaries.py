@@ -1,5 +1,5 @@
 """
-How long the two sides of a healed partition may keep their primaries.
+Tracks how long the two sides of a healed partition may keep their primaries.
 
 Each side keeps its primary until the other side has received its writes: the backlog,
 and then the writes made meanwhile.  The disks show when that is.  From then on the

@@ -1,9 +1,10 @@
 """
 Finds the elements of a list whose content was a lost write.
 
-A push writes the head of its list and a row.  A later version of the head can reach a
-replica that lacks the push.  If the only copy of the push is then lost, the head names
-an element that no row has.
+A push writes the head of its list, which is stored under the list's key, and a row, an
+internal key with the elements.  A later version of the head can reach a replica that
+lacks the push.  If the only copy of the push is then lost, the head names an element
+that no row has.
 
 A replica cannot excuse itself by giving up writes: the monitor reports that as a
 violation, unless the simulator has destroyed data.

@@ -112,8 +112,10 @@ copy."""
 APART = tuple(
     c for c in STALE if c not in (Cause.VIEW_CHANGE, Cause.REMOVED, Cause.NOT_ADDED)
 )
-"""The faults after which the members may not all reach each other in time.  During a
-view change, majority keys need them to."""
+"""
+The faults after which the members may not all reach each other in time.  During a
+view change, majority keys are safe only if they do.
+"""
 
 NO_VOTE = (
     *(c for c in STALE if c is not Cause.BLOCKED),

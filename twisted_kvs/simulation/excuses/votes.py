@@ -1,9 +1,10 @@
 """
-Records when two majorities need not share a member that remembers its vote.
+Records the faults that excuse a stale reply for a majority key.
 
-That happens when a disk is lost, when view changes overlap, and when the members do not
-all reach each other during a view change.  A command may then miss what clients were
-told before that fault ended, but only until the cluster has converged.
+Majority keys are safe because any two majorities share a member that remembers its
+vote.  That fails when a disk is lost, when view changes overlap, and when the members
+do not all reach each other during a view change.  A command may then miss what clients
+were told before that fault ended, but only until the cluster has converged.
 
 Rule: R53, majority keys.
 """
@@ -32,7 +33,7 @@ class _Gap:
 
 class VoteGaps:
     """
-    Keeps the last such fault of each cause; call ``on_time_step`` after every time
+    Keeps the last fault of each of these causes; call ``on_time_step`` after every time
     step.
     """
 

@@ -2,8 +2,8 @@
 Splits as a fault: machines are restarted with more groups.
 
 A machine that has split signs its messages with other signing keys, so it reaches only
-machines with the same number of groups. Most splits run alongside the other operations,
-and hit the machines in the middle of scenarios.
+machines with the same number of groups.  Most splits run alongside the other
+operations, and hit the machines in the middle of scenarios.
 
 Rule: G8, split.
 """

@@ -1,5 +1,5 @@
 """
-Members are moved to the end of the view, so that roles change.
+Moves members to the end of the view, so that replicas and proxies change roles.
 
 Such a move removes no member.  So it excuses no wrong answer while another replica
 keeps its role.

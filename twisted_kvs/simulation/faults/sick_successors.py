@@ -1,7 +1,8 @@
 """
 Stops of the primary while the disks of all other replicas are full or stall.
 
-Faults that are drawn one by one seldom meet like this.
+The primary must then hand its writes to a replica that cannot store them yet.  Faults
+that are drawn one by one seldom coincide like this.
 
 Rule: R38, failover and handover.
 """
@@ -25,8 +26,10 @@ from .injector import FaultInjector
 from .quiet_periods import QuietPeriods
 
 SICK_S = 4.0
-"""How long the disks are sick before the stop: long enough to count as a stall, and for
-the primary to give up its pushes."""
+"""
+How long the disks are full or stalled before the stop: long enough to count as a
+stall, and for the primary to give up its pushes.
+"""
 ROOM_IN_TIME_MS, STALL_ENDS_IN_TIME_MS = 200, 15_000
 """A handover must succeed if the disks recover so soon after the stop has begun."""
 
@@ -67,7 +70,7 @@ class SickSuccessors:
 
         def fill(node: int) -> None:
             self._injector.full(node, True)
-            # Only a replica that knows of its shortage pauses deltas.
+            # Only a replica that knows that its disk is short of room pauses deltas.
             if draw % 3:
                 self._injector.short(node)
 

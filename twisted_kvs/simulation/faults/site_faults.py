@@ -29,7 +29,9 @@ class SiteFaults:
 
     @operation
     def cut_site(self, node: int, milliseconds: int, dials_out: bool = False) -> None:
-        """A site is cut off from all others, or can only dial out; time passes."""
+        """
+        Cut a site off from all others, or let it only dial out; then let time pass.
+        """
         testbed, inside = self._testbed, self._site_of(node)
         for name in map(testbed.at, inside):
             for index, other in enumerate(testbed.names):

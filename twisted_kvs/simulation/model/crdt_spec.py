@@ -2,13 +2,14 @@
 The specification of CRDTs: what a value must show, given the commands that ran.
 
 An ``Effect`` is an addition or increment.  It is *live*, and so shown, unless a removal
-has seen it (observed-remove). A command has seen the commands that made the versions of
-its key at its node, and all that these had seen. Nothing here knows how CRDTs are
+has seen it (observed-remove).  A command has seen the commands that made the versions
+of its key at its node, and all that these had seen.  Nothing here knows how CRDTs are
 stored, and no code is shared with ``core/crdt``.
 
 An effect changes one item: a field of a hash, a member of a set or sorted set, or a
-whole string. Each increment of an item is another power of two, and each written number
-a multiple of ``WRITTEN``.  So an item's number shows which commands have added to it.
+whole string.  Each increment of an item is another power of two, and each written
+number a multiple of ``WRITTEN``.  So an item's number shows which commands have added
+to it.
 
 Rules: R5, winner; R32, join; R45, eviction; R47, pages.
 """
@@ -68,10 +69,10 @@ class FieldTtl:
     origin: Write
     seen: set[Effect]
     effects: set[Effect]
-    """Those of ``seen`` that were live."""
+    """The effects in ``seen`` that were live when the TTL was set."""
     replaced: set[FieldTtl]
     heirs: set[Effect] = field(default_factory=set)
-    """The increments that were made while it held."""
+    """The increments of the field that were made while this TTL held."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -222,7 +223,7 @@ class Bounds(NamedTuple):
     may: set[Effect]
 
     def winners(self, item: str) -> list[Effect]:
-        """Return the writes of an item that may win: no later write must beat them."""
+        """Return the writes of an item that may win: ``must`` has no later write."""
         must, may = ([e for e in s if e.item == item and not e.is_incr] for s in self)
         since = max([e.origin.ts for e in must], default=0)
         return [e for e in may if e.latest_us >= since - TIE_US]

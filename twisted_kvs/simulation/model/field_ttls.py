@@ -5,7 +5,7 @@ Expiry is no removal, so the effects of an expired field stay live.  The field m
 missing only if a TTL that holds for it has ended.  As in ``crdt_spec.py``, no code is
 shared with ``core/crdt``.
 
-Rule: R63, TTLs of fields; the comments cite its five rules by number.
+Rule: R63, TTLs of fields.
 """
 
 from __future__ import annotations
@@ -51,7 +51,8 @@ def simplified(
                 yield "HDEL", key, item
         elif not (name == "PEXPIRE" and reply == 0):
             if name == "HINCRBY" and words[2] in timed and reply == number_in(words):
-                yield "HDEL", key, words[2]  # Rule 3: it has found the field expired.
+                # The command has found the field expired, and so removes its old value.
+                yield "HDEL", key, words[2]
             yield words
 
 
@@ -90,7 +91,12 @@ def _overtaken(models: set[ModelVersion], ttls: set[FieldTtl]) -> set[Effect]:
 
 
 def after_late_increments(known: Sequence[ModelVersion], bounds: Bounds) -> Bounds:
-    """Return the bounds without the effects that rule 5 may, or must, remove."""
+    """
+    Return the bounds without the effects that a late increment may, or must, remove.
+
+    A field counts as removed if another side has incremented it after its expiry,
+    without renewing its TTL.
+    """
     ttls = {ttl for model in known for ttl in model.field_ttls}
     if not ttls:
         return bounds
@@ -124,10 +130,12 @@ class FieldExpiries:
         if must != may:
             return {math.inf, *[t.expires for t in self.everywhere if t.item == item]}
         if winners := self.bounds.winners(item):
-            # Rules 1 and 2: the longest unchanged TTL of the write that is shown.
+            # A TTL belongs to the write for which it was set.  Of the shown write's
+            # TTLs that no sibling has changed, the longest holds.
             holding = [[t for t in _current(ttls) if w in t.effects] for w in winners]
             return {max([t.expires for t in one], default=math.inf) for one in holding}
-        # Rule 4: a TTL, and a change of it, count only with increments of their side.
+        # Only increments are left.  A TTL, and a change of it, then count only if
+        # their side has some of these increments.
         counting = {ttl for ttl in ttls if must & (ttl.effects | ttl.heirs)}
         writes = {e for e in self.effects if e.item == item and not e.is_incr}
         sure = [

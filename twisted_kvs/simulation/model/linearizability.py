@@ -1,5 +1,5 @@
 """
-A linearizability checker: could a single Redis have given these replies?
+Checks linearizability: that a single Redis could have given the recorded replies.
 
 The search is that of Wing and Gong, "Testing and verifying concurrent objects" (1993);
 it visits each state once.  The model shares no code with the commands of a node, and a

@@ -111,7 +111,7 @@ def _ts_among(write: Write, live: Sequence[Write]) -> int:
         actor, counter, ts = entry
         others = [w for w in live if w.ts >= 0 and entry not in w.evicted]
         if all(w.past.get(actor, 0) < counter for w in others):
-            # A freed value keeps its timestamp.
+            # A freed value (an expired one, without its bytes) keeps its timestamp.
             times.append(ts if write.value else max(ts - 1, 0))
     return max(times)
 
@@ -183,11 +183,13 @@ class Oracle:
         self, vector: VersionVector, foreign: Container[str] = ()
     ) -> None:
         """
-        Check that a vector covers the past of each write that it covers (R3, H7).
+        Check that a vector covers the past of each write that it covers.
 
-        :param foreign: keys of other groups. Their versions have left with a split, so
+        Otherwise "comes after" is not transitive, and replicas keep different siblings.
+
+        :param foreign: keys of other groups.  Their versions have left with a split, so
             a node may cover such a version and never hear of its past.
-        :raises AssertionError: if it is not closed.
+        :raises AssertionError: if the vector is not closed in this sense.
         """
         for write in self.writes.values():
             if covered(write, vector) and write.key not in foreign:
@@ -230,7 +232,9 @@ class Oracle:
             others = [w for w in live if w.ts >= 0 and w not in freeing]
             live = _not_replaced(list(dict.fromkeys(others + originals)))
         shown = shown_of(live)
-        is_copy = shown and shown.value and shown.value.startswith(FREED)  # R28
+        # A freed value that returns after it was given up as lost is written again
+        # under a new dot.  That copy shows nothing either.
+        is_copy = shown and shown.value and shown.value.startswith(FREED)
         return None if shown in originals or is_copy else shown
 
     def beats(self, one: Write, other: Write) -> bool:

@@ -1,5 +1,5 @@
 """
-Members that stay away under load, until compaction goes on without them.
+Scenarios in which a member stays away under load, until compaction goes on without it.
 
 Rule: R46, absent members.
 """

@@ -1,5 +1,5 @@
 """
-A cache that fills the cap of its nodes, and evictions at chosen moments.
+Scenarios that fill the nodes' cap (``maxmemory``), or evict keys at chosen moments.
 
 Rule: R45, eviction.
 """
@@ -16,7 +16,10 @@ from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.workloads.clients import Clients
 
 CAP_BYTES = 200_000
-"""Leaves room for all other keys, so that a volatile policy need refuse no write."""
+"""
+The nodes' ``maxmemory``.  It leaves room for all keys other than those of the cache,
+so that a volatile policy need refuse no write.
+"""
 CACHE_KEYS = tuple(f"cache{number}" for number in range(12))
 _CACHED_BYTES = CAP_BYTES // 8
 

@@ -179,7 +179,7 @@ class IdsAndTrims(ScriptedClients):
             span = f"0 {-count - 1}" if left else f"{count} -1"
             yield (trim := call_of(Act.CLEAR, key, f"LTRIM {key} {span}"))
             if trim.error:
-                return  # It may still run, after the next read.
+                return  # The trim may still run, after the next read.
 
     def _same_primary(self, node: Name | None) -> list[int]:
         """Return the other nodes that have the same primary in a healthy cluster."""

@@ -201,7 +201,11 @@ class MajorityClients(ScriptedClients):
         earlier: Iterable[tuple[QueueCall, bool]],
         excuse: Cause | None = None,
     ) -> None:
-        """:param earlier: commands for the key, each with whether the reply fits it."""
+        """
+        Check that a reply misses no earlier command.
+
+        :param earlier: commands for the key, each with whether the reply fits it.
+        """
         gap, missed = None, None
         for other, fits in earlier:
             # Of two holders of a lock, either may have got it first.
@@ -213,7 +217,7 @@ class MajorityClients(ScriptedClients):
             raise Violation(CHECKER, text)
 
     def _check_leases(self) -> None:
-        """Check that at most one process may begin a write."""
+        """Check that at most one process may begin a write of a majority key."""
         find, now = self._timeline.find, self._timeline.now
         # Skip paused and new nodes: a frozen clock prolongs a lease, and a node that
         # was alone had its own lease.

@@ -1,5 +1,8 @@
 """
-Scenarios in which values outgrow their keys and pages on several sides.
+Scenarios in which several sides of a partition change the same large collection.
+
+A collection that outgrows its key keeps its items in a tree of pages, and a page that
+grows too large is split.
 
 Rules: R34, garbage collection in CRDTs; R45, eviction; R47, pages.
 """

@@ -140,7 +140,7 @@ class Scenarios:
         """Return whether a node has a write that no other node has."""
         nodes = self.cluster.nodes
         durable = [node.replica.durable for n, node in nodes.items() if n != name]
-        # Stop at their cuts: they may have given this write up as lost.
+        # Leave out the writes that the other nodes have given up as lost.
         others = [below(one.vv, one.cuts) for one in durable]
         return name in nodes and not leq(
             nodes[name].replica.durable.vv, joined(*others)

@@ -27,7 +27,10 @@ class ReturnScenarios:
     def return_deleted_write(self, node: int, key: int) -> None:
         """
         A client writes a value at a cut-off node, and deletes it at another.  The first
-        node is removed, and returns after the others have given that write up (H27).
+        node is removed, and returns after the others have given that write up.
+
+        The write then comes back under a new dot.  If the tombstone were compacted by
+        then, the client would read the value that it has deleted.
         """
         clients, injector, settings = self.clients, self.injector, self.cluster.settings
         injector.cut_off(node)

@@ -71,8 +71,8 @@ class CachingClients:
         self._send(cache, "", "CLIENT", "TRACKING", "ON")
         self._read(cache, self._clients.keys)
         self._clients.put(client, other, key)
-        # Wait for the replies: the pull for a first command would delay the
-        # commands of the next operation.
+        # Wait for the replies: a node may pull from its peers for a connection's first
+        # command, and that would delay the commands of the next operation.
         self._cluster.advance(
             INVALIDATION_S, until=lambda: not cache.awaited or cache not in self._caches
         )

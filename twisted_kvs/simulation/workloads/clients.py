@@ -357,7 +357,7 @@ class Clients:
         process = self.cluster.process(node)
         assert process is not None
         if any(write.key in process.foreign for write in writes):
-            return  # It goes to another group, or is refused for its slots.
+            return  # The request goes to another group, or is refused for its slots.
         request = OpenRequest(
             session=session,
             process=process,
@@ -432,7 +432,7 @@ class Clients:
             needed = request.given.vector.items()
             new = [actor_name(dot[0]) for dot in needed if not covers(request.had, dot)]
             if request.operation is Operation.KEYS:
-                # A page also needs the writes that its keys come after.
+                # A page of a listing also needs the writes that its keys come after.
                 durable = request.node.replica.durable
                 new += map(actor_name, lacking(durable.clock, durable.vv))
             if request.options.max_staleness_s is not None:

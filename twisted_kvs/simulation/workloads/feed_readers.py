@@ -11,7 +11,7 @@ of a history, all of them continue at every replica.
 After a split a reader goes on with the keys of its group, so it needs their graves, the
 records of compacted deletes.
 
-What is checked:
+The readers check these promises:
 
 * Whenever a page says that the reader has caught up, the copy is what the node shows.
 * No key returns to an earlier state, except after a reset.

@@ -22,7 +22,10 @@ from twisted_kvs.simulation.violation import checking
 from .clients import Clients
 
 DELIVERY_S = 3.0
-"""Enough for a push and a relay between distant sites."""
+"""
+The time in which a write must reach a reader: enough for a push and a relay between
+distant sites.
+"""
 
 
 class FeedStreams:
@@ -33,7 +36,9 @@ class FeedStreams:
 
     @operation
     def follow_feed(self, node: int, writer: int, key: int) -> None:
-        """Two readers wait at a node, until they have what a replica shows of a key."""
+        """
+        Check that two readers who wait at a node get a new write of a key in time.
+        """
         testbed, clients, cluster = self._testbed, self._clients, self._testbed.cluster
         process, began = testbed.awake(node), cluster.clock.seconds()
         if process is None:

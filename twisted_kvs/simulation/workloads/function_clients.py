@@ -1,10 +1,12 @@
 """
 Redis clients that load, delete and call libraries of functions.
 
-Each load has new code, whose function returns the number of that load.  A call must
-show a change that may have run.  That change must be the latest: no acknowledged change
-of the library began after it had ended.  So a partition loses no library, and revives
-none.
+They check that ``FCALL`` runs the latest code of a library.  So a partition loses no
+library, and revives none.
+
+Each load has new code, whose function returns the number of that load.  The result of a
+call must come from a load or delete that may have run.  No acknowledged change of the
+library may lie between the end of that change and the call.
 
 Rule: R61, functions.
 """
@@ -29,7 +31,12 @@ _MISSING = "ERR Function not found", "ERR Library not found"
 
 
 class FunctionClients(ScriptedClients):
-    """In a call, ``key`` names the library, and ``jobs`` has the number of a load."""
+    """
+    Clients of functions, and the check of their replies.
+
+    In a recorded call, ``key`` names the library, and ``jobs`` has the number of a
+    load.
+    """
 
     @operation
     def use_functions(self, node: int, draw: int) -> None:
@@ -58,7 +65,11 @@ class FunctionClients(ScriptedClients):
                 self._check(call, [reply] if isinstance(reply, int) else [])
 
     def _check(self, call: QueueCall, shown: list[int]) -> None:
-        """:param shown: the number of the load that the call has found, if any."""
+        """
+        Check that a call has missed no acknowledged load or delete.
+
+        :param shown: the number of the load that the call has found, if any.
+        """
         changes = [
             one for one in self.calls if one.key == call.key and one.act is not Act.READ
         ]

@@ -1,9 +1,11 @@
 """
-Redis clients whose long steps overlap with each other, and with short ones.
+Redis clients that check that slow transactions stay atomic while they overlap.
 
-A long step is a transaction that uses a key, computes, and uses more keys.  Some also
-lock a key that an HTTP client writes meanwhile, so that their snapshots become
-outdated.  The replies must be those of some serial order.
+A step is one Redis command or transaction.  A long step runs across several reactor
+turns, and reads from a snapshot.  Here it is a transaction that uses a key, computes,
+and uses more keys.  Some long steps also lock a key that an HTTP client writes
+meanwhile, so that their snapshots become outdated.  The replies of the long and the
+short steps must be those of some serial order.
 
 Beside them, a client writes a key of its own whenever the primary begins a commit.
 
@@ -51,14 +53,14 @@ _BYTES_PER_S = 2000
 """With this bandwidth, each value of a large step takes over half a second."""
 _READS = "GET key", "MGET keys"
 _SWAP = "SET key value GET"
-"""Its reply is the previous value, so each lost update is noticed."""
+"""A write whose reply is the previous value, so that each lost update is noticed."""
 _COMMANDS = (*[_SWAP] * 5, *_READS, "SET key value", "SET key value NX", "GETDEL key")
 _PATIENCE_S, _EXCUSED_S = 30.0, 2.0
 """How long the clients wait for their replies, without a fault and with one."""
 
 
 class OverlappingSteps(ScriptedClients):
-    """One race at a time, for new keys; each client sends one step."""
+    """Runs one race at a time, for new keys; each client sends one step."""
 
     def __init__(self, testbed: Testbed, clients: Clients) -> None:
         super().__init__(testbed, clients)

@@ -73,7 +73,8 @@ class PubSubClients:
         began, awake = self._testbed.cluster.clock.seconds(), crowd.awake()
         if not awake:
             return
-        self._listen()  # What an earlier round has sent, perhaps in a partition.
+        # First receive what an earlier round has sent, perhaps in a partition.
+        self._listen()
         for listener in self._subscriptions.values():
             if listener.redis.closed and listener.process in awake:
                 listener.redis.hang_up()  # Else its node would go on counting it.

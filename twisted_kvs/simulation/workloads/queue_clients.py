@@ -2,7 +2,7 @@
 Producers and consumers of job queues, at the Redis ports.
 
 Each client is a generator with a connection of its own, and runs beside the later
-operations of the history. ``checks/queues.py`` judges the record of their calls.
+operations of the history.  ``checks/queues.py`` judges the record of their calls.
 
 Rule: R42, sequences and rows.
 """

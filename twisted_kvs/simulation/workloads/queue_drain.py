@@ -31,7 +31,7 @@ _LISTS = QUEUE, LINE, MOVED
 
 
 class QueueDrain:
-    """The last operations of a history with job queues (R42 to R44, R50)."""
+    """The last operations of a history with job queues."""
 
     def __init__(
         self, testbed: Testbed, workers: QueueClients, streams: StreamClients
@@ -40,7 +40,11 @@ class QueueDrain:
         self.cluster, self.names = testbed.cluster, testbed.names
 
     def conclude(self) -> None:
-        """:raises Violation: if a promise for queues was broken."""
+        """
+        Let the clients finish, empty the queues and streams, and judge all calls.
+
+        :raises Violation: if a promise for queues was broken.
+        """
         monitor, trip_s = self.testbed.monitor, self.cluster.network.round_trip_s
         self.streams.finish()
         self.workers.finish(linger_s=SERVED_S + SERVED_TRIPS * trip_s)
@@ -135,8 +139,11 @@ class QueueDrain:
 
     def _unstable_head(self) -> str | None:
         """
-        Describe a head that names lost elements and is not stable; None if there is
-        none.  A pop removes such elements only from a stable head.
+        Describe the head of a list that names lost elements and is not stable; None if
+        there is none.
+
+        A head is stable once all members have reported it.  Only then does a pop remove
+        such elements.
         """
         for process in self._replicas():
             for key in _LISTS:

@@ -3,7 +3,8 @@ Virtual time, and the clock of a process, which can be suspended.
 
 Invariant: the clock of a process shows the common time.  Calls that became due while
 the process was suspended run when it is resumed: late, as after SIGSTOP and SIGCONT.
-Only after a pause of its virtual machine the clock is behind, and no call is late.
+A pause of its virtual machine is different: the clock stays behind, and no call is
+late.
 Simulated CPU work moves a process ahead of the common time, and the process is busy
 until the common time has caught up.
 """

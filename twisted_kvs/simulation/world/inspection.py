@@ -50,7 +50,7 @@ def not_compacted(
             siblings = cluster.disks[node.me].versions(key)
             shown = winner(siblings)
             is_deleted = deletes and shown is not None and shown.is_over(0)
-            # Allow pasts beside an eviction: there they decide the winner.
+            # Allow the siblings of an eviction their pasts: these decide the winner.
             needs_pasts = any(v.evicted for v in siblings)
             has_history = any(v.past for v in siblings) and not needs_pasts
             if is_deleted or has_history:

@@ -1,8 +1,8 @@
 """
-The one group that a history follows when its machines are split.
+Chooses the one group (shard) that a history follows when its machines are split.
 
 Groups exchange nothing, so a machine that has split runs only the process of this
-group. The group has all keys of the history but a few, which leave with a split.
+group.  The group has all keys of the history but a few, which leave with a split.
 
 Rules: G5, payloads with parts; G8, split.
 """
