@@ -1,5 +1,5 @@
 """
-The commands by which clients of Redis Cluster find a master (R23, G7).
+The commands by which clients of Redis Cluster find a master.
 
 Each group appears as a shard.  A cluster without groups appears as one shard with all
 slots.

@@ -1,5 +1,5 @@
 """
-The pub/sub commands PUBLISH, SPUBLISH and PUBSUB (R36).
+The pub/sub commands PUBLISH, SPUBLISH and PUBSUB.
 
 Rule: R36, pub/sub and keyspace notifications.
 """

@@ -1,5 +1,5 @@
 """
-The subcommands of CLIENT for client-side caching (R51).
+The subcommands of CLIENT for client-side caching.
 
 Rule: R51, client-side caching.
 """

@@ -1,5 +1,5 @@
 """
-Runs the blocking commands of Redis clients, such as BRPOP and XREAD BLOCK (R44).
+Runs the blocking commands of Redis clients, such as BRPOP and XREAD BLOCK.
 
 The command waits at a primary, which sends its outcome.  A pop waits at the cluster's
 primary, and a read at the primary of this site.  This node repeats the command from
@@ -63,7 +63,7 @@ class BlockingCommand:
         self._timeout_reply: Reply = NoArray()
         self._received: tuple[bytes, Payload, int] | None = None
         """The outcome that the primary has sent, its causal payload, and the id that
-        ``Confirmations.begin`` has returned (R43)."""
+        ``Confirmations.begin`` has returned."""
         self._sleep: Deferred[None] | None = None
         self._wait_id = self._node.blocked.add(self)
 

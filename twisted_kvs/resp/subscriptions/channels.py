@@ -1,5 +1,5 @@
 """
-The pub/sub subscriptions at one node, and the delivery of messages to them (R36).
+The pub/sub subscriptions at one node, and the delivery of messages to them.
 
 As in Redis, nothing is kept for a client that is not connected.
 

@@ -1,5 +1,5 @@
 """
-Reads the keyspace events of the change feed (R26, R36) for Redis clients.
+Reads the keyspace events of the change feed for Redis clients.
 
 Rules: R26, feed; R36, pub/sub and keyspace notifications.
 """

@@ -1,7 +1,7 @@
 """
-Tells subscribers which keys change: Redis' keyspace notifications (R36).
+Tells subscribers which keys change: Redis' keyspace notifications.
 
-The node reads the change feed (R26) once for all subscribers, and only while there are
+The node reads the change feed once for all subscribers, and only while there are
 any.  So notifications work at every node, also at a proxy.
 
 Rules: R26, feed; R36, pub/sub and keyspace notifications.

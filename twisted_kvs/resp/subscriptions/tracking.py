@@ -1,5 +1,5 @@
 """
-Client-side caching: tells clients when keys that they have read change (R51).
+Client-side caching: tells clients when keys that they have read change.
 
 Each connection with CLIENT TRACKING has a ``Tracker``.  The node reads the change feed
 once for all of these connections, and only while there are any.  As in Redis, a key is
@@ -297,7 +297,7 @@ class Tracking:
         session = self._session
         reported, self._reported = self._reported, None
         self._timer.start(CHECK_S, self._check, session.past.known_writes())
-        # Do not expect lost writes, which checkpoints leave out (R28).
+        # Do not expect lost writes, which checkpoints leave out.
         if reported is None or not leq(session.past.without_lost(expected), reported):
             self._drop_all()
 

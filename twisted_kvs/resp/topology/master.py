@@ -1,5 +1,5 @@
 """
-Chooses the master that this node names to Sentinel and cluster clients (R23).
+Chooses the master that this node names to Sentinel and cluster clients.
 
 Invariant: another node is named as master only if it has just answered, and if the
 client can be expected to reach it.  In doubt a node names itself, which costs the

@@ -1,5 +1,5 @@
 """
-Redirects Redis Cluster clients to the group that has their keys (G7).
+Redirects Redis Cluster clients to the group that has their keys.
 
 Invariant: a command or transaction runs only if all keys that it names have one slot,
 and that slot belongs to this process.  So no later split can separate the keys.
@@ -68,7 +68,7 @@ class SlotRouter:
         slot, slot_range = _only_slot(keys), self._slot_range
         if distance := slot_range.owner(slot) - slot_range.number:
             # Redirect to this machine: the owner's process lives as long as this
-            # process, and takes all commands (R30).
+            # process, and takes all commands.
             host, port = self._master.address(reached)
             raise RedisError(f"MOVED {slot} {host}:{port + distance}")
 

@@ -1,5 +1,5 @@
 """
-What Redis clients ask of the whole cluster: its shards, and pub/sub (G7).
+What Redis clients ask of the whole cluster: its shards, and pub/sub.
 
 Rule: G7, Redis Cluster.
 """

@@ -1,5 +1,5 @@
 """
-``POST /v1/commands``: run Redis commands on keys as one transaction (R57).
+``POST /v1/commands``: run Redis commands on keys as one transaction.
 
 As in a batch, all of them are executed or none: an error in one command discards the
 writes of the others.
@@ -149,7 +149,7 @@ def results_of(packed: bytes) -> list[object] | KVSError | None:
     """
     Return the replies of a transaction as JSON values, or the error that aborted it.
 
-    :returns: None for a retry whose outcome was too long to be kept (R22).
+    :returns: None for a retry whose outcome was too long to be kept.
     """
     if not packed:
         return None

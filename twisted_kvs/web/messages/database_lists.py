@@ -1,5 +1,5 @@
 """
-Lists the keys of one Redis database (R35).  The keys of database 0 are stored in two
+Lists the keys of one Redis database.  The keys of database 0 are stored in two
 ranges, with and without a database prefix, and the listing combines both.
 
 Rule: R35, databases and other keys.

@@ -1,5 +1,5 @@
 """
-Encodes the change feed of ``GET /v1/watch`` as one JSON object per line (R26).
+Encodes the change feed of ``GET /v1/watch`` as one JSON object per line.
 
 Rule: R26, feed.
 """

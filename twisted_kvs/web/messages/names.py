@@ -1,5 +1,5 @@
 """
-Turns a database and a name into a stored key, and back (R35).
+Turns a database and a name into a stored key, and back.
 
 Invariant: clients never send or see the stored form that encodes a database and a name
 of any bytes.  A request without ``db`` or ``key_base64`` names only keys that are

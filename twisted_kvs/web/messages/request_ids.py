@@ -1,5 +1,5 @@
 """
-Makes the id of a request from its ``Idempotency-Key`` and its access token (R22).
+Makes the id of a request from its ``Idempotency-Key`` and its access token.
 
 Invariant: a client gets a remembered result only if its access token allows the same
 reads and writes as the token with which the request was executed.
