@@ -44,7 +44,8 @@ def run_command(
             "for each command; use redis-cli"
         )
     if name.startswith((b"EVAL", b"SCRIPT", b"FCALL", b"FUNCTION")):
-        # Refuse scripts: an operator may rely on a firewall around the Redis port.
+        # Refuse scripts: an operator may rely on a firewall around the Redis port to
+        # keep strangers from running code, and the console uses the HTTP port.
         raise BadRequest("scripts run only over the Redis port; use redis-cli")
     connection = port.connect()
     transport = _Transport(port, connection, host)

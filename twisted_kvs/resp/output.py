@@ -1,4 +1,6 @@
-"""Which replies a Redis client gets, and which messages wait for a reply."""
+"""
+Filters a client's replies for CLIENT REPLY, and orders pub/sub messages after them.
+"""
 
 from __future__ import annotations
 
@@ -16,10 +18,13 @@ _POSTPONED_BYTES_MAX = 2 * 2**20
 
 
 class Output(Struct):
-    """The filter for what one connection sends."""
+    """Decides which replies and messages one connection sends, and when."""
 
     is_answered: bool = True
-    """Whether the last reply was for the last command that had arrived."""
+    """
+    Whether no further command had arrived when the last reply was sent.  The next reply
+    is then the first of a pipeline.
+    """
     replies_to_skip: float = 0
     """How many of the next replies the client has turned off with CLIENT REPLY."""
     postponed: bytearray | None = None
@@ -31,7 +36,10 @@ class Output(Struct):
         return self.replies_to_skip == 1
 
     def set_mode(self, mode: bytes) -> None:
-        """Take the argument of CLIENT REPLY, whose own reply is the next one."""
+        """
+        Apply CLIENT REPLY ON, OFF or SKIP.  SKIP drops two replies: its own, and that
+        of the next command.
+        """
         counts = {b"ON": 0, b"OFF": math.inf, b"SKIP": max(self.replies_to_skip, 2)}
         if mode.upper() not in counts:
             raise RedisError(SYNTAX)

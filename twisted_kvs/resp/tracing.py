@@ -23,7 +23,7 @@ SLOW_ENTRIES_MAX, MONITORS_MAX = 1024, 16
 _SLOWLOG_LIMITS, _MONITOR_LIMITS = (32, 128), (128, 1024)
 """Each is (most words shown per command, most bytes shown per word)."""
 _UNPARSED_BYTES_MAX = 4096
-"""The slow log stores fast-path input below this size raw; SLOWLOG GET parses it."""
+"""The slow log keeps shorter input of the fast path unparsed, until SLOWLOG GET."""
 _WITH_SECRETS = frozenset(b"AUTH HELLO CONFIG ACL MIGRATE".split())
 _ESCAPES = {code: f"\\x{code:02x}" for code in range(256) if not 32 <= code < 127} | {
     ord(raw): f"\\{shown}"
@@ -39,7 +39,7 @@ NOT_STARTED: StartedCommands = 0.0, b"", None
 
 
 class TracedClient(Protocol):
-    """What the slow log and monitors show of a client."""
+    """The details of a client that SLOWLOG and MONITOR show."""
 
     address: str
     name: bytes

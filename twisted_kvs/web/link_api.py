@@ -1,4 +1,8 @@
-"""The Klein routes of links; the package ``links`` does their work."""
+"""
+The Klein routes of links, which connect shops to their head office.
+
+The package ``links`` does the work.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +33,7 @@ class Resume(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The body of ``POST /kvs/links/resume``."""
 
     holds: dict[str, list[str]]
-    """By the name of a link, the ids of its holds."""
+    """For the name of each link, the ids of the holds to end."""
     choice: Literal["continue", "fill"]
 
 
@@ -45,12 +49,14 @@ class Identities(msgspec.Struct, frozen=True, kw_only=True):
 
     result: Literal["success"] = "success"
     identities: list[str]
-    """Empty until the first link has reported.  If that was in a partition, each side
-    has made one."""
+    """
+    Empty until the first shop has reported.  There are several if that happened during
+    a partition, because each side has made its own.
+    """
 
 
 class LinksApi(Protocol):
-    """What the port needs of the links of its cluster."""
+    """The operations on the cluster's links that these routes call."""
 
     async def answer_shop(self, authorization: bytes, body: bytes) -> Answer | Stream:
         """Answer a request of a shop, whose access token the port has checked."""
@@ -62,13 +68,13 @@ class LinksApi(Protocol):
         """Return the status of each link, with or without names of keys."""
 
     async def resume(self, asked: Resume) -> None:
-        """Store an operator's choice, which the shops then fetch."""
+        """Store how an operator wants held links to go on; the shops then fetch it."""
 
     async def check(self, asked: Check) -> None:
         """Store an operator's request for a check, which the shops then fetch."""
 
     async def change(self, asked: LinkChange) -> ChangedLinks:
-        """Store new setups, which the shops then fetch."""
+        """Store new rules, quotas, pauses or addresses, which the shops then fetch."""
 
     async def remove(self, asked: LinkRemoval) -> ChangedLinks:
         """Remove shops, and delete some of their keys if that is asked for."""

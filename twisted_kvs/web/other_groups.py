@@ -1,7 +1,10 @@
 """
-What the HTTP endpoints need of the other groups of a machine (G4 to G6).
+The interfaces by which HTTP endpoints reach the other groups (shards) of a machine.
 
-Rules: G4, relay; G6, several keys.
+Each group has its own process.  A process relays a request for another group's key, and
+asks all groups for a listing, a change feed or a bulk load.
+
+Rules: G4, relay; G5, payloads with parts; G6, several keys.
 """
 
 from __future__ import annotations

@@ -23,9 +23,11 @@ from twisted_kvs.resp.topology.shards import Shard
 from twisted_kvs.slots import SLOTS, WHOLE, SlotRange, slot_of
 
 _PROBES_FOR_CLUSTER = re.compile(rb"SE\.Redis.*|rueidis|valkey").fullmatch
-"""Libraries that ask every server whether it is a cluster.  With a cluster, they refuse
-databases and commands with keys of several slots, which their applications may use.  So
-they are told of a cluster only if there are several groups."""
+"""
+Matches the libraries that ask every server whether it is a cluster.  If it is, they
+refuse databases and commands with keys of several slots, which their applications may
+need.  So CLUSTER answers them only if there are several groups.
+"""
 
 
 class ShardNode(NamedTuple):
@@ -73,8 +75,8 @@ def _slots(client: RedisClient, shards: list[DescribedShard]) -> Reply:
 
 def _shards(client: RedisClient, shards: list[DescribedShard]) -> Reply:
     own = client.shared.topology.master.own
-    # Other nodes are listed only if they offer TLS and plain text wherever this node
-    # does.
+    # This node's kinds of port hold for all listed nodes: a node is listed only if it
+    # offers TLS and plain text wherever this node does.
     ports = [b"port"] * own.plain + [b"tls-port"] * own.tls
 
     def fields(index: int, node: ShardNode) -> Reply:

@@ -1,9 +1,9 @@
 """
-The commands by which clients find a master, as if they asked a Sentinel.
+SENTINEL and ROLE, by which Sentinel clients find a master.
 
-Every member takes all commands, so clients accept whichever member is named.  No
-replicas and no other Sentinels are listed: a client would use addresses that it may not
-reach.
+Every member takes all commands, so any member can be named as the master.  The replies
+list no replicas and no other Sentinels, because a client might be unable to reach their
+addresses.
 """
 
 from __future__ import annotations

@@ -27,7 +27,8 @@ async def subscribe(client: RedisClient, args: Args, *, pattern: bool = False) -
     new = set(names).difference(subscribed)
     if len(client.channels) + len(client.patterns) + len(new) > CHANNELS_MAX:
         raise RedisError(f"ERR the limit is {CHANNELS_MAX} channels for a client")
-    # Check everything before the first subscription: an error is the only reply.
+    # Check all names before the first subscription.  An error replaces all
+    # confirmations, so the client would not learn of a partial success.
     channels.check(new, pattern=pattern)
     if token is not None:
         check_rights(token, new, pattern=pattern)

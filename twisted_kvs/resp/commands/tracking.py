@@ -16,7 +16,7 @@ from twisted_kvs.resp.client import RedisClient
 from twisted_kvs.resp.subscriptions.tracking import Tracker, TrackingMode
 
 PREFIXES_MAX = 100
-"""Limit for the prefixes of a client; each change is compared with each of them."""
+"""Limit for a client's prefixes, because each changed key is compared with all."""
 _FLAGS = b"BCAST", b"OPTIN", b"OPTOUT", b"NOLOOP"
 _SWITCH = (
     "ERR You can't switch {} before disabling tracking for this client, and then "

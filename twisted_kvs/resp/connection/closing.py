@@ -2,13 +2,13 @@
 Decides when a node may close the connection of a Redis client.
 
 Many clients send a whole pipeline again if its connection closes, including the part
-that has run.  So a connection closes when its client has stopped sending, and has a
-reply to each command.  The last reply is held back until then, since the client would
-send more after it.
+that has run.  An INCR would then count twice.  So a connection closes only when its
+client has stopped sending, and has a reply to each command.  The last reply is held
+back until the close, since the client would answer it with its next pipeline.
 
-If a client never stops sending, several callers share its connection.  Such a client
-retries only unanswered commands, so its further input is ignored.  The remaining
-commands of a large pipeline get errors.
+A client that never stops sending shares its connection among several callers.  Such a
+client retries only unanswered commands, so the node ignores its input after
+``FINISH_S``.  If a pipeline is too large to finish, its remaining commands get errors.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from twisted_kvs.resp.wire import encode_error
 from twisted_kvs.timer import Timer
 
 QUIET_S = 0.05
-"""A pipeline arrives in pieces.  It counts as complete after so long without input."""
+"""A pipeline arrives in pieces, and counts as complete after this much silence."""
 FINISH_S = 0.5
 """For how long a connection that must close takes more input."""
 _ERRORS_AT_ONCE = 500
@@ -58,7 +58,7 @@ class Closing:
         return not self.ignores_input
 
     def refuse_with(self, error: KVSError) -> None:
-        """Let all commands that have not begun get this error."""
+        """Answer all commands that have not begun with this error."""
         self.refusal = error
 
     def count_refused(self) -> None:
@@ -76,7 +76,8 @@ class Closing:
 
     def schedule(self, *, is_busy: bool, has_input: bool) -> None:
         """
-        Close the connection unless more input arrives soon; call it after each change.
+        Close the connection unless more input arrives soon.  Call this whenever input
+        has arrived or a command has ended.
 
         :param is_busy: whether a command waits or runs.
         :param has_input: whether a further command has arrived, or a part of one.
@@ -98,7 +99,8 @@ class Closing:
             self._timer.start(quiet_s, self._close_soon, error)
 
     def _close_soon(self, error: KVSError | None) -> None:
-        # Wait one more turn: after a stall, timers run before the socket is read.
+        # Wait one more turn of the reactor.  After a stall, timers run before the
+        # socket is read, so input may have arrived unnoticed.
         self._timer.start(0, self._end, error)
 
     def cancel(self) -> None:

@@ -1,4 +1,4 @@
-"""The input memory of one Redis connection, and its wait during overload."""
+"""Limits the memory of a Redis connection's input, and its wait during overload."""
 
 from __future__ import annotations
 

@@ -32,12 +32,12 @@ from .input_memory import UNCOUNTED_BYTES, OverloadWait
 
 
 class IdleConnection(Protocol):
-    """What a lone command needs of its ``RedisConnection``."""
+    """The methods of ``RedisConnection`` that ``LoneCommands`` calls."""
 
     def reply_at_once(
         self, data: bytes, reply: bytes, status: int, began: float
     ) -> None:
-        """Send and record the reply to a read that has not waited."""
+        """Send and record the reply to a read that was answered at once."""
 
     def begin_alone(self, began: float, commands: Commands) -> None:
         """Block further commands until one of the next three methods is called."""
@@ -53,7 +53,13 @@ class IdleConnection(Protocol):
 
 
 class LoneCommands:
-    """Runs the lone commands of one client by the shortest way that is allowed."""
+    """
+    Runs the lone commands of one client in the cheapest way that is allowed.
+
+    A GET reads this node's store, or asks the primary directly.  A SET joins a queue of
+    SETs that are written together.  Most other commands with keys run as a pipeline of
+    one command.
+    """
 
     def __init__(
         self,

@@ -1,9 +1,12 @@
 """
 Runs the blocking commands of Redis clients, such as BRPOP and XREAD BLOCK.
 
-The command waits at a primary, which sends its outcome.  A pop waits at the cluster's
-primary, and a read at the primary of this site.  This node repeats the command from
-time to time, so that it outlives a failover or a lost message.
+The command waits in a queue at a primary.  When a write gives it something to return,
+the primary sends that outcome to this node.  A pop waits at the primary of the whole
+cluster, and a read at the primary of this node's site.
+
+This node sends the command again from time to time; each is a try.  So the command
+survives a failover or a lost message.
 
 Rules: R43, pops; R44, blocked clients.
 """
@@ -45,7 +48,10 @@ from twisted_kvs.resp.client import RedisClient
 RETRY_S = 0.1
 """The pause after a try that has failed with a transient error."""
 _LEASE_TRIES = 5
-"""The primary drops a blocked command after this many missed tries."""
+"""
+The primary drops a blocked command from its queue if this many tries in a row do not
+arrive.
+"""
 _TRANSIENT = NotPrimary, NotServing, Overloaded, SlowDisk, Unanswered
 """After these errors the client goes on waiting.  Other errors end its command; a full
 disk ends a pop, but not a read."""
@@ -97,7 +103,8 @@ class BlockingCommand:
             outcome = await self._wait()
         finally:
             client.blocking, client.is_blocked = None, False
-            # As in Redis, the commands behind this one have not waited for a script.
+            # As in Redis, the time spent blocked does not count for the later commands
+            # as time that they have waited for a slow script.
             client.input_at = self._node.runtime.now()
             self._node.blocked.remove(self._wait_id)
             if self._received is not None:
@@ -108,7 +115,7 @@ class BlockingCommand:
         return Encoded(b"") if self._must_close else self._timeout_reply
 
     async def _wait(self) -> Reply:
-        """Return the outcome of the command; None if it has got nothing in time."""
+        """Return the outcome of the command; None if it has timed out."""
         now = self._node.runtime.now
         only_reads = must_read = not self._call.command.writes
         while True:
@@ -154,9 +161,9 @@ class BlockingCommand:
         """
         Send the command to its primary; return None if it has no outcome yet.
 
-        :param needs: ``DECISION`` queues the command, and ``READS`` does not.
-            ``WRITES`` is the last try, which only takes it out of the queue, and so
-            need not wait for a new primary.
+        :param needs: with ``DECISION``, the primary queues the command if it must wait.
+            ``READS`` only looks for an outcome.  ``WRITES`` marks the last try, which
+            takes the command out of the queue, and so need not wait for a new primary.
         """
         client, node, last = self._client, self._node, needs is StepKind.WRITES
         waited_s = node.runtime.now() - self._began
@@ -197,7 +204,8 @@ class BlockingCommand:
 
     def _accept(self, outcome: Reply) -> Reply:
         """Return an outcome, or raise it; None if the client has left while blocked."""
-        # After a pop that has not waited, the client's next commands run, as in Redis.
+        # Close the connection only if the command was blocked.  After a pop that did
+        # not block, the client's next commands still run, as in Redis.
         if isinstance(outcome, ClientLeft) and self._has_waited():
             self.hang_up()
             return None
@@ -224,9 +232,9 @@ class BlockingCommand:
 
     def takes_pops(self) -> bool:
         self._client.token()  # Check the access token again; it may expire.
-        # A worker that has died looks like a client that has closed one direction.  As
-        # in Redis, neither gets an element after a wait.  A pop that has not waited is
-        # treated like a non-blocking pop.
+        # A client that has closed its direction of the connection may be a dead worker,
+        # which would lose the element.  So, as in Redis, it gets no element after it
+        # was blocked.  A pop that did not block is treated like LPOP.
         is_gone = self._has_waited() and self._client.input_ended
         return not is_gone and self._client.takes_pops()
 

@@ -1,5 +1,7 @@
 """
-Reads the keyspace events of the change feed for Redis clients.
+Reads the change feed, the stream of all changes of keys, for Redis clients.
+
+Keyspace notifications and client-side caching each have one reader.
 
 Rules: R26, feed; R36, pub/sub and keyspace notifications.
 """
@@ -35,7 +37,7 @@ class FeedReader:
     _on_batch: Callable[[Watched], Awaitable[None]]
     """Takes each batch of the feed."""
     _all_changes: bool = False
-    """Whether batches also name the changes that have no event."""
+    """Whether batches also list the changes that cause no keyspace notification."""
 
     def __attrs_post_init__(self) -> None:
         self._from_now = self._watch_options = WatchOptions(

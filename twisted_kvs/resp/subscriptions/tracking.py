@@ -1,13 +1,14 @@
 """
 Client-side caching: tells clients when keys that they have read change.
 
-Each connection with CLIENT TRACKING has a ``Tracker``.  The node reads the change feed
-once for all of these connections, and only while there are any.  As in Redis, a key is
-tracked by its name, in all databases.
+Each connection with CLIENT TRACKING has a ``Tracker``.  A key may be written at any
+node, so this node learns of changes from the change feed, the stream of all changed
+keys.  It reads the feed once for all trackers, and only while there are any.  As in
+Redis, a key is tracked by its name, in all databases.
 
-Invariant: each change that a tracked read has not seen is in a batch of the feed that
-arrives after the read was sent.  Batches that arrive before the read's reply are
-checked again after the reply.
+Invariant: if a tracked read misses a change, the feed reports that change after the
+read was sent.  The report may overtake the reply, when the key is not tracked yet.  So
+the node keeps the recent batches of the feed, and checks them again after the reply.
 
 Rules: R28, lost writes; R51, client-side caching.
 """
@@ -48,8 +49,11 @@ READ_MAX = 100_000
 """A command with more keys invalidates its client's whole cache.  Its keys would not
 fit into the memory limit, and tracking them one by one would stall the node."""
 CHECK_S = 2.0
-"""The feed has this long to report what the node has seen.  Seals (a kind of tombstone)
-spread only by gossip, which may take a second."""
+"""
+Time limit for the feed to report a write that the node has seen; after that, all cached
+keys are invalidated.  The limit allows for seals (a kind of tombstone), which spread
+only by gossip and may take a second.
+"""
 RECENT_BATCHES_MAX = 200
 """How many of the feed's non-empty batches a node keeps, to check the commands that are
 still running."""
@@ -72,7 +76,7 @@ class _Changes(NamedTuple):
 
 @dataclass(slots=True)
 class _Running:
-    """What the command or pipeline that a tracker waits for has done so far."""
+    """The keys that a tracker's running command or pipeline has used so far."""
 
     since: int
     """The number of the feed's last batch before the command began."""
@@ -103,7 +107,7 @@ class Tracker:
     """Invalidates keys at the client; None stands for all."""
     mode: TrackingMode
     prefixes: tuple[bytes, ...] = ()
-    """At least one with BCAST, else none."""
+    """The prefixes of BCAST, at least one; empty in the other modes."""
     noloop: bool = False
     redirect: int | None = None
     """The ``CLIENT ID`` of REDIRECT, if that option was given."""
@@ -189,7 +193,8 @@ class Tracking:
         read, written, overwrites = _keys_of(plans)
         running.written.update(dict.fromkeys(written))
         if is_tracked := tracker.caching == (tracker.mode is TrackingMode.OPTIN):
-            # Make the read see the feed's writes: another replica may be behind.
+            # Make the read see all writes that the feed has reported.  A replica that
+            # lacks one would return an old value, which nothing would invalidate.
             session.past.learn(Payload(self._seen, 0))
             plans = list(map(_with_used_keys, plans))
         past, left = (
@@ -198,7 +203,8 @@ class Tracking:
         )
         if left is not None and left():
             raise ClientLeft
-        # Avoid a shared request, where one version holds the writes of many clients.
+        # Do not share a request with other clients: one version would then hold the
+        # writes of several clients, and NOLOOP could not tell them apart.
         result = await self._node.step_requests.request(plans, routing, past, left)
         pending = session.steps.outcomes(result)
         outcomes = pending if isinstance(pending, list) else await pending
@@ -291,13 +297,16 @@ class Tracking:
 
     def _check(self, expected: VersionVector) -> None:
         """
-        Invalidate all keys if the feed is silent, or has not reported ``expected``:
-        what the node had stored or shown at the last check.
+        Invalidate all keys if the feed is silent or lags, since clients would otherwise
+        keep outdated values.  This runs every ``CHECK_S``.
+
+        :param expected: the writes that the node had stored or shown at the last check.
         """
         session = self._session
         reported, self._reported = self._reported, None
         self._timer.start(CHECK_S, self._check, session.past.known_writes())
-        # Do not expect lost writes, which checkpoints leave out.
+        # Do not expect the writes that the cluster has given up as lost: the feed never
+        # reports them.
         if reported is None or not leq(session.past.without_lost(expected), reported):
             self._drop_all()
 

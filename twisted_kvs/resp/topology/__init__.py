@@ -1,1 +1,1 @@
-"""What Sentinel and Redis Cluster clients are told about the nodes."""
+"""Describes the cluster's nodes to Sentinel and Redis Cluster clients."""

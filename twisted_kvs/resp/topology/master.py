@@ -1,9 +1,12 @@
 """
 Chooses the master that this node names to Sentinel and cluster clients.
 
-Invariant: another node is named as master only if it has just answered, and if the
-client can be expected to reach it.  In doubt a node names itself, which costs the
-client only a hop.
+Every node takes all commands, and forwards them to the primary.  Naming the primary as
+the master saves clients that hop.
+
+Invariant: this node names another node only if that node has just answered, and if the
+client can be expected to reach it.  In doubt it names itself, which costs the client
+only the hop.
 
 Rule: R23, the primary.
 """
@@ -30,9 +33,11 @@ PROBE_TIMEOUT_S = 0.08
 """How long a query for the master waits for the primary.  Clients often allow a
 Sentinel 0.1 s."""
 PROBE_CACHE_S = 0.01
-"""How long the answer to a probe is cached for cluster clients.  The cache is for PHP,
-which asks in every web request.  It is brief for redis-py, which asks just after its
-master has died, and then not for a second."""
+"""
+How long the answer to a probe is cached for cluster clients.  Without a cache, PHP
+clients would cause a probe in every web request.  The time is short because redis-py
+asks just after its master has died, and does not ask again for a second.
+"""
 SILENCE_CACHE_S = 0.1
 """How long a peer that has missed a probe is not named to cluster clients."""
 
@@ -53,7 +58,10 @@ class Master:
     def __init__(
         self, node: NodeApi, state: PortState, channels: Channels, own: RedisAddress
     ) -> None:
-        """Announce ``own`` as the Redis address of this node, until it drains."""
+        """
+        Announce ``own`` to the peers as this node's Redis address, until the node
+        begins to shut down (drains).
+        """
         self._node, self._state, self._channels = node, state, channels
         self.own = own
         self._probes: dict[Name, tuple[float, bool]] = {}
@@ -220,8 +228,8 @@ class Master:
     async def _publish(self, clients: Callable[[], Mapping[Deliver, Address]]) -> None:
         primary = self._primary()
         if primary is not None:
-            # Wait longer for this probe, because some clients reconnect at each
-            # message.
+            # Wait longer for this probe.  A slow answer would cause a needless
+            # ``+switch-master``, and some clients reconnect at each such message.
             primary = await self._if_alive(primary, self._node.settings.probe_after_s)
         self._is_publishing = False
         if self.obstacle() or (primary == self._published and not self._node_has_gone):

@@ -1,8 +1,9 @@
 """
-Redirects Redis Cluster clients to the group that has their keys.
+Redirects Redis Cluster clients to the group (shard) that has their keys.
 
 Invariant: a command or transaction runs only if all keys that it names have one slot,
-and that slot belongs to this process.  So no later split can separate the keys.
+and that slot belongs to this process.  Two slots of the same group are refused, too: a
+later split into more groups could separate them, and break the application.
 
 Rules: R30, one order for Redis clients; G7, Redis Cluster.
 """
@@ -67,8 +68,9 @@ class SlotRouter:
             return
         slot, slot_range = _only_slot(keys), self._slot_range
         if distance := slot_range.owner(slot) - slot_range.number:
-            # Redirect to this machine: the owner's process lives as long as this
-            # process, and takes all commands.
+            # Redirect to the owning group's process on this machine.  That process runs
+            # as long as this one does, and it takes all commands for its slots even if
+            # it is not their primary.
             host, port = self._master.address(reached)
             raise RedisError(f"MOVED {slot} {host}:{port + distance}")
 

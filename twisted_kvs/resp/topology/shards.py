@@ -1,5 +1,5 @@
 """
-What Redis clients ask of the whole cluster: its shards, and pub/sub.
+Answers the Redis commands that concern all shards: CLUSTER, PUBLISH and PUBSUB.
 
 Rule: G7, Redis Cluster.
 """
@@ -52,4 +52,4 @@ class Shards:
         return await self.node.pubsub.count(question)
 
     async def spread_libraries(self) -> None:
-        """Bring the libraries of functions to the other groups, if there are any."""
+        """Copy the libraries of FUNCTION LOAD to the other groups, if there are any."""

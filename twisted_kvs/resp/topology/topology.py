@@ -38,8 +38,9 @@ class Topology:
     @property
     def is_master(self) -> bool:
         """
-        Whether the node reports the role master, as clients and load balancers check:
-        every node does, unless it was removed or is still joining.
+        Whether the node reports the role master.  Clients and load balancers check the
+        role before they write, and every member accepts writes.  So only a node that
+        was removed, or is still joining, reports another role.
         """
         return not (self._members.removed or self._members.joining)
 

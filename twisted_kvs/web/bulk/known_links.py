@@ -1,8 +1,10 @@
 """
 Finds out which keys of this cluster belong to links, for a bulk load.
 
-A node's own ``LinkedKeys`` are not enough.  A proxy does not know the shops, a replica
-learns of a new shop only at its next beat, and a shop is restored without ``KVS_LINK``.
+A link connects a shop, a cluster of its own, to its head office.  The node's own
+``LinkedKeys`` may lack such keys, for three reasons.  A proxy does not know the shops.
+A replica learns of a new shop only at its next periodic check.  And a shop is restored
+while it runs without ``KVS_LINK``.  So a load reads the rules from the store.
 """
 
 from __future__ import annotations
@@ -30,7 +32,11 @@ class KnownLinks:
     async def current(
         self, target: NodeTarget, own: LinkRules | None, file_id: str
     ) -> LinkedKeys:
-        """:param own: the rules of this cluster's file, if it is a shop."""
+        """
+        Return the keys of links; read the shops again if they have changed.
+
+        :param own: the rules in this cluster's link file, if the cluster is a shop.
+        """
         etag = (await target.read(SHOPS_VERSION)).etag
         if (etag, own) != (self._etag, self._keys.in_file):
             keys = LinkedKeys(own, file_id)
@@ -41,7 +47,10 @@ class KnownLinks:
 
 
 async def recorded_rules(target: NodeTarget) -> LinkRules | None:
-    """Return the rules that have records from this cluster's time as a shop."""
+    """
+    Return this cluster's rules as a shop, as far as its stored records of mirrors and
+    queues show them.
+    """
     mirrors = await target.entries(f"{MIRRORS}:", values=False)
     queues = await target.entries(f"{QUEUES}:", values=False)
     return rules_of_records([one.key for one in mirrors + queues])
@@ -50,7 +59,10 @@ async def recorded_rules(target: NodeTarget) -> LinkRules | None:
 async def dropped_queues(
     target: NodeTarget, linked: LinkedKeys
 ) -> dict[str, list[str]]:
-    """Return the keys of the records of head office's dropped queues, by their list."""
+    """
+    Find the records of head office's queues whose rules were dropped.  Return the keys
+    of these records, by the key of the queue's list.
+    """
     in_force, found = {*chain(*linked.queues.values())}, dict[str, list[str]]()
     for entry in await target.entries(QUEUES, values=False):
         shop, _, rule_id = entry.key.removeprefix(QUEUES).partition(":")

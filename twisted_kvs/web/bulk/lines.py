@@ -82,7 +82,7 @@ class KeyVersions(NamedTuple):
 
 
 class BulkCheckpoint(msgspec.Struct, frozen=True):
-    """What a line with the type ``checkpoint`` says to a restore."""
+    """The fields of a ``checkpoint`` line that a restore needs."""
 
     type: str = ""
     live: bool = False
@@ -91,7 +91,10 @@ class BulkCheckpoint(msgspec.Struct, frozen=True):
     """Whether an incremental backup begins here."""
     links: Literal["", "pause", "unpause"] = ""
     unsettled: str = ""
-    """With ``pause``: the record of a queue that has moved while its list was saved."""
+    """
+    With ``pause``: the key of a queue's record, if the link has moved elements while
+    the backup saved the queue's list.  The list and the record may then disagree.
+    """
 
 
 _LINE = msgspec.json.Decoder(BulkLine)
@@ -108,7 +111,10 @@ def check_type(headers: Mapping[bytes, bytes]) -> None:
 
 
 def parse_import_id(headers: Mapping[bytes, bytes]) -> str:
-    """Return what the loads of one import share; empty if the header is missing."""
+    """
+    Return the id in ``KVS-Import``, which all loads of one import share; empty if the
+    header is missing.
+    """
     text = headers.get(b"kvs-import", b"")
     if not re.fullmatch(rb"[0-9A-Za-z-]{0,64}", text):
         raise BadRequest("KVS-Import: expected up to 64 letters, digits or hyphens")

@@ -197,7 +197,10 @@ class Load:
                 await self._begin_long_line()
 
     async def _next_piece(self) -> bytes | None:
-        """Return more of the body; empty if the window is due, None at the end."""
+        """
+        Return more of the body; None at its end.  Return empty bytes if the buffered
+        lines have waited long enough, and should be written.
+        """
         limit_s = self._window.wait_s(self._clock.seconds())
         if limit_s is None and self._restore and self._restore.is_whole:
             if (data := await self._body.next(limit_s=SILENCE_S)) != b"":
@@ -239,7 +242,9 @@ class Load:
             if (restore := self._restore) and parsed is None:
                 await self._note_checkpoint(restore, line)
             elif restore and parsed:
-                if restore.has_caught_up:  # An endless feed goes on after a backup.
+                # A live change feed goes on after its backup, and may never end.  So
+                # end the pause of links now.
+                if restore.has_caught_up:
                     await self._after_earlier_lines(restore.finish)
                 restore.note_key(parsed.etag)
             appends = parsed is not None and self._continues_value(parsed.write)
@@ -275,7 +280,7 @@ class Load:
         await self._retrying(work)
 
     async def _retrying(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Do work that may be done twice; retry while the node is overloaded."""
+        """Run idempotent work; retry it after overload, a timeout or a lost race."""
         until = self._clock.seconds() + RETRY_S
         while True:
             try:

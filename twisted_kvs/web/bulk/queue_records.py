@@ -1,9 +1,13 @@
 """
 Changes the record of a link's queue for a restore, without I/O.
 
-The record is a hash with one batch in each field, as JSON.  A link ignores the names of
-the fields, and replaces them at each write.  So a restore signs a record by putting its
-id into these names, and the signature lasts until the queue moves again.
+A queue moves the elements of a list between a shop and its head office, in batches.
+Each end keeps a record of the batches, so that none is lost or arrives twice.  The
+record is a hash with one batch in each field, as JSON.
+
+A restore must recognize the records that it has written.  So it signs a record: it puts
+its own id into the names of the fields.  A link ignores these names, and replaces them
+at each write, so the signature lasts until the queue moves again.
 """
 
 from __future__ import annotations
@@ -21,7 +25,7 @@ _decode = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
 class QueueRecord(NamedTuple):
-    """The fields of a record; none if the key has no hash."""
+    """The fields of a queue's record; empty if the key does not hold a hash."""
 
     fields: dict[bytes, bytes]
 
@@ -43,15 +47,17 @@ class QueueRecord(NamedTuple):
         return signers.pop().decode(errors="replace") if len(signers) == 1 else ""
 
     def signed(self, restore: str) -> bytes:
-        """Return the value that a restore writes."""
+        """Return the record as a stored value, with the id ``restore`` in its names."""
         names = (f"{restore}:{n}".encode() for n in range(len(self.fields)))
         fields = dict(zip(names, self.batches, strict=True))
         return CollectionChunk(ValueKind.HASH, fields).pack()
 
     def in_doubt(self, new_id: str) -> QueueRecord:
         """
-        Return the record with an id that the other end lacks.  The queue then holds,
-        and still counts from the record's totals.
+        Return the record with a batch id that the other end of the link does not know.
+
+        The queue then stops until an operator resumes it (a hold).  The record keeps
+        its totals, from which the queue goes on counting.
         """
         try:
             batches = [*map(_decode, self.batches)] or [{}]

@@ -1,13 +1,20 @@
 """
 Keeps a bulk load from losing, repeating or reviving what links have moved.
 
-Head office is restored from a backup.  The import writes the record of the queue
-``orders``, so a shop's hold ends, and ten new orders arrive and leave the shop.  Then
-the import reaches the list ``orders``, and replaces it: the ten are gone at both ends.
-So a load pauses the rules before it writes their keys, until the restore has finished.
+A link connects a shop to its head office.  Its rules are mirrors, which copy the keys
+of a prefix, and queues, which move the elements of a list.  Each end keeps a record of
+what a queue has moved.  If the records disagree, the queue stops (a hold).
 
-A restore is the loads of one import that write such keys: the records of links, the
-target of a mirror, or a queue's list from a backup.  Other loads pause nothing.
+Suppose that head office is restored from a backup.  The import writes the record of the
+queue ``orders``, so a shop's hold ends, and ten new orders arrive and leave the shop.
+Then the import reaches the list ``orders``, and replaces it: the ten are gone at both
+ends.
+
+So a load pauses the rules before it writes their keys, until the restore has finished.
+A restore consists of the loads of one import that write such keys: the records of
+links, the target of a mirror, or a queue's list from a backup.  Other loads pause
+nothing.  A pause names its rules by their scope: the database and name of a list or
+prefix.
 
 Invariants: the list and the record of a queue are from one backup, or the record
 differs from that of the other end, so that the queue holds.  A load with ``only_new``
@@ -40,7 +47,10 @@ from .shop_records import restored_record
 from .target import NodeTarget
 
 _RESTORED = QUEUES, MIRRORS, SHOPS, SHOPS_VERSION
-"""A load that has one of these keys restores a whole end of links."""
+"""
+Prefixes of the keys in which links keep their state.  A load that writes such a key
+restores a whole shop or head office, so it pauses all rules.
+"""
 _LIST = "a link moves the elements of this list, so they could arrive twice"
 _MIRRORED = "a link mirrors this key, and its owner has deleted it or will send it"
 
@@ -49,14 +59,17 @@ _log = Logger()
 
 @dataclass(eq=False)
 class Restore:
-    """What one bulk load does about links.  After an error, call a method again."""
+    """
+    Pauses the links whose keys one bulk load writes, and keeps the records of their
+    queues consistent.  A method that has failed may be called again.
+    """
 
     node: NodeApi
     target: NodeTarget
     known: KnownLinks
     only_new: bool
     import_id: str
-    """What all loads of an import send as ``KVS-Import``; may be empty."""
+    """The header ``KVS-Import``, which all loads of one import share; may be empty."""
 
     def __post_init__(self) -> None:
         self._id = self.import_id
@@ -64,17 +77,19 @@ class Restore:
         self._own, self._has_read_own = self.node.linked_keys.in_file, False
         self._is_backup = self._is_increment = self._is_at_end = False
         self.is_whole = False
-        """Whether the load has lines, and they are no backup that must go on."""
+        """Whether the restore may finish after the lines so far.  False before the
+        first line, and in the middle of a backup."""
         self.is_pausing = False
-        """Whether this load has written keys of links since it has last finished."""
+        """Whether this load has paused rules, and has not ended the pause yet."""
         self._signers: set[str] = set()
-        """The restores whose records fit the lists of this load."""
+        """The ids of the restores whose queue records match this load's lists."""
         self._cleared: set[str] = set()
-        """The scopes of the lists whose queues have no other records than those."""
+        """The scopes whose queue records ``_clear_records`` has checked already."""
         self._dropped: dict[str, list[str]] | None = None
-        """By a list: the records of its dropped queues, which a successor compares."""
+        """For each list, the keys of the records of its dropped queues.  They matter
+        because a later queue for the same list compares them, too."""
         self.left_out: dict[str, KeysLeftOut] = {}
-        """What ``only_new`` has left out, by the reason."""
+        """The keys of links that ``only_new`` has skipped, counted by reason."""
 
     @property
     def has_caught_up(self) -> bool:
@@ -93,7 +108,10 @@ class Restore:
         self._is_increment |= line.incremental
 
     async def obey(self, line: BulkCheckpoint) -> None:
-        """Do what a checkpoint says about links, after all earlier lines are stored."""
+        """
+        Pause links or end their pause, as a checkpoint line asks.  Call this after all
+        earlier lines are stored.
+        """
         if line.links == "unpause":
             await self._end_pause(for_all=True)
         elif self.only_new:
@@ -163,7 +181,8 @@ class Restore:
         if key.startswith(_RESTORED):
             return ALL_RULES
         scope = linked.written_scope(key)
-        # Any client may replace a list, so a line that is from no backup may, too.
+        # Any client may replace a queue's list without a pause.  So such a line needs a
+        # pause only if it is from a backup.
         return scope if self._is_backup or scope not in linked.queues else ""
 
     async def _unless_older(self, write: Write) -> Write | None:
@@ -202,7 +221,8 @@ class Restore:
                 Write(CHECK, f'"{self._new_id()}"'.encode()),
             ]
             if await self.target.entries(SHOPS_VERSION, values=False):
-                # The backup may have had this key before the rules of the shops.
+                # Write this key again, so that the replicas reload the shops.  The load
+                # may have written it before it wrote their rules.
                 writes.append(Write(SHOPS_VERSION, b"0"))
             await self.target.write(*writes)
             how = "an operator" if for_all else "the import"
@@ -219,8 +239,12 @@ class Restore:
         return not record.fields or record.signer in self._signers or is_earlier
 
     async def _clear_records(self, writes: Sequence[Write]) -> None:
-        """Reset the records that would be wrong once these writes replace lists."""
-        linked = await self._linked_keys()  # A shop may have come before the pause.
+        """
+        Reset the queue records that would not match the lists in these writes.  Their
+        queues then hold, unless the backup brings its own records.
+        """
+        # Read the rules again: a new shop may have connected before the pause began.
+        linked = await self._linked_keys()
         scopes = {self._scope(one.key, linked) for one in writes} - self._cleared
         keys = [*chain(*(linked.queues.get(one, ()) for one in sorted(scopes)))]
         if self._is_backup:
@@ -231,7 +255,8 @@ class Restore:
         for key in keys:
             await self.node.runtime.turn.wait_for_time()
             if not self._fits(_record(read := await self.target.read(key))):
-                # Do not delete it: then the queue's first batch could arrive again.
+                # Do not delete the record: without one, the queue's first batch could
+                # arrive again.
                 empty = QueueRecord({}).in_doubt(self._new_id())
                 resets.append(_replacement(key, read, empty.signed(self._id)))
         for start in range(0, len(resets), WRITES_MAX):
@@ -246,8 +271,9 @@ class Restore:
         stored = _record(await self.target.read(write.key))
         has_moved = not self._fits(stored) and stored.batches != record.batches
         if has_moved and _is_target(write.key):
-            # The backup may lack the list.  That would then keep a batch which the
-            # source, without a confirmation, sends again.
+            # Make the queue hold.  If the backup lacks the list, the list keeps a batch
+            # that the restored record does not confirm, and the sending end would send
+            # that batch again.
             record = record.in_doubt(self._new_id())
         return replace(write, value=record.signed(self._id))
 

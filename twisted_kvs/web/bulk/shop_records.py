@@ -1,12 +1,17 @@
 """
 Chooses between a shop's stored record and the one in a backup, without I/O.
 
-Head office is replaced, and a shop connects before the import begins.  Its record then
-has only the rules of its file.  If that record stayed, the rules, quota, pause and
-addresses of the backup would be lost.  If the backup always won, an import into a
-running head office would undo a removal, or let a stolen file in again.
+Head office keeps a record for each shop.  A shop connects with a link file, which has
+its access token and its first rules.
 
-So the record of the newer file wins, and of two for one file, the one changed last.
+Suppose that head office is replaced, and a shop connects before the import begins.  Its
+new record then has only the rules of its file.  If that record stayed, the rules,
+quota, pause and addresses of the backup would be lost.  But if the backup always won,
+an import into a running head office would undo the removal of a shop, or let a stolen
+file in again.
+
+So the record that belongs to the newer file wins.  If both belong to the same file, the
+record that was changed last wins.
 """
 
 from __future__ import annotations
@@ -27,7 +32,10 @@ class _Record(msgspec.Struct):
 
 
 def restored_record(stored: bytes | None, saved: bytes | None) -> bytes | None:
-    """Return the value that replaces the stored one; None if that stays."""
+    """
+    Return the record to write, given the ``stored`` one and the one ``saved`` in the
+    backup; None if the stored record stays.
+    """
     ours, theirs = _decoded(stored), _decoded(saved)
     if not (stored and ours):
         return saved
@@ -37,7 +45,8 @@ def restored_record(stored: bytes | None, saved: bytes | None) -> bytes | None:
         return saved
     if ours.changed_at or theirs.state == "removed":
         return None
-    # Only a newer file has written the record, and a file ends no quota and no pause.
+    # No operator has changed the stored record: a shop with a newer file has created
+    # it.  A new file does not end a quota or a pause, so take those from the backup.
     kept = {"quota": theirs.quota, "is_paused": theirs.is_paused}
     fields = msgspec.json.decode(stored) | {k: one for k, one in kept.items() if one}
     return msgspec.json.encode(fields)

@@ -126,7 +126,10 @@ class NodeTarget:
         return entries
 
     async def write(self, *writes: Write) -> None:
-        """Write the state of links; later writes of the load come after it."""
+        """
+        Write keys that hold the state of links.  The load's later writes depend on
+        these, so no replica shows them in the opposite order.
+        """
         await self._change(writes, RequestOptions(link=LinkOptions(is_owner=True)))
 
     async def change(
@@ -156,7 +159,8 @@ class NodeTarget:
             writes,
             self._payload,
             options,
-            # Wait instead of timing out: a load cannot repeat a part of a list.
+            # Wait instead of timing out.  After a timeout the load could not send a
+            # part of a list again, because its elements might be added twice.
             waits=any(needs_rows(write.value) for write in writes),
             client_left=self._client_left,
         )

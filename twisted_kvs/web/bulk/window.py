@@ -25,11 +25,15 @@ BATCH_BYTES = 2**20
 """A batch ends at this size; a larger value has a batch of its own."""
 WINDOW_BATCHES_MAX, WINDOW_BYTES_MAX = 100, 8 * 2**20
 EARLIER_LINES_PER_LINE = 8
-"""A window may hold one line per this many earlier lines of the load: sorting saves
-more as the index grows."""
+"""
+A window may hold one line for every this many lines that the load has read before.  So
+windows grow with the load: sorting saves more as the index grows.
+"""
 PAUSE_S = 0.05
-"""How long a window waits for more lines; the next line of a change feed may take an
-hour."""
+"""
+How long a window waits for more lines before it is written.  It cannot wait until it is
+full: the next line of a change feed may take an hour.
+"""
 LINE_S = 0.0002
 """Each line keeps its window open this much longer, so only a fast client fills a
 window."""

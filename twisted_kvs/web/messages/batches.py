@@ -43,7 +43,10 @@ _ETAG = re.compile("[!#-~]+")
 _ERROR_INDEX = re.compile(r"\$\[([0-9]+)\]")
 _TIMES = {"type": "object", "additionalProperties": {"type": "string"}}
 RawTimes: TypeAlias = Annotated[msgspec.Raw, msgspec.Meta(extra_json_schema=_TIMES)]
-"""Times by name.  They are counted before they are decoded, which takes longer."""
+"""
+The undecoded JSON of ``field_expires``.  Its fields are counted first, because decoding
+too many would block the reactor.
+"""
 
 
 class KeyWrite(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -100,8 +103,10 @@ OPTIONS = frozenset(BatchWrite.__struct_fields__) - {
     "length",
     "last_id",
 }
-"""Fields of a batch write that a request about one key refuses.  Such a request ignores
-all other batch fields, as 0.2.0 did."""
+"""
+Fields of a batch write that a request about one key refuses.  Such a request ignores
+the other batch fields, for compatibility with clients of release 0.2.0.
+"""
 _OBJECTS = msgspec.json.Decoder(list[dict[str, msgspec.Raw]])
 _LIST = msgspec.json.Decoder(list[msgspec.Raw])
 _WRITE = msgspec.json.Decoder(BatchWrite)
@@ -153,7 +158,10 @@ def parse_writes(fields: parsing.Fields, *, value_bytes_max: int) -> tuple[Write
 
 
 def count_items(value: bytes | None) -> int:
-    """Return how many fields or members a CRDT has, as a measure of write time."""
+    """
+    Return the number of items in a CRDT, as an estimate of the time to write it.  Items
+    that are slower to write, such as list elements, count several times.
+    """
     if chunk := chunk_of(value):
         groups = chunk.groups if isinstance(chunk, SequenceChunk) else ()
         rows = sum([len(one.consumers) + len(one.pending) for _, one in groups])

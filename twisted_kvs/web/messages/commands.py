@@ -149,7 +149,8 @@ def results_of(packed: bytes) -> list[object] | KVSError | None:
     """
     Return the replies of a transaction as JSON values, or the error that aborted it.
 
-    :returns: None for a retry whose outcome was too long to be kept.
+    :returns: None if the request repeats an ``Idempotency-Key``, and the replies of its
+        first run were too long to be remembered.
     """
     if not packed:
         return None

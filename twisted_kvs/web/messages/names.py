@@ -1,9 +1,12 @@
 """
 Turns a database and a name into a stored key, and back.
 
-Invariant: clients never send or see the stored form that encodes a database and a name
-of any bytes.  A request without ``db`` or ``key_base64`` names only keys that are
-stored as they are.
+A Redis key has a database and a name of any bytes, but the store has one space of text
+keys.  A name in database 0 that is a valid HTTP key is stored as it is.  Any other name
+is encoded together with its database.
+
+Invariant: clients never send or see the encoded form.  A request without ``db`` or
+``key_base64`` names only keys that are stored as they are.
 
 Rule: R35, databases and other keys.
 """
@@ -86,7 +89,8 @@ def key_of(item: Named, *, any_name: bool = False) -> str:
 
 def database_of(query: bytes) -> int | None:
     """
-    Return the parameter ``db``, which decides how keys are read; None without one.
+    Return the query parameter ``db``; None without one.  With ``db``, the keys in a
+    request may be any bytes.
 
     :raises BadRequest: if it is no valid database number.
     """

@@ -1,6 +1,9 @@
 """
 Makes the id of a request from its ``Idempotency-Key`` and its access token.
 
+A node answers a repeated id with the remembered result.  If the id were only the
+header, a client could get the result of another client by sending the same header.
+
 Invariant: a client gets a remembered result only if its access token allows the same
 reads and writes as the token with which the request was executed.
 
