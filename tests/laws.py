@@ -54,7 +54,7 @@ class LatticeLaws(_Drawn[T]):
         law()
 
     def test_join_is_associative(self) -> None:
-        """It does not matter in which order three meet."""
+        """The result of joining three values does not depend on their grouping."""
 
         @given(self.several(3))
         def law(values: list[T]) -> None:
@@ -107,7 +107,7 @@ class PartialOrderLaws(_Drawn[T]):
         law()
 
     def test_order_is_transitive(self) -> None:
-        """What is below something below a third is below the third."""
+        """If a is at most b, and b is at most c, then a is at most c."""
 
         @given(self.several(3))
         def law(values: list[T]) -> None:
@@ -176,7 +176,7 @@ class StrictOrderLaws(_Drawn[T]):
         law()
 
     def test_before_is_transitive(self) -> None:
-        """What comes before something before a third comes before the third."""
+        """If a comes before b, and b before c, then a comes before c."""
 
         @given(self.several(3))
         def law(values: list[T]) -> None:

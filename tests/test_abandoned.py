@@ -32,7 +32,7 @@ class AbandonedTests(SynchronousTestCase):
         self.assertEqual(self.flushLoggedErrors(), [])
 
     def test_a_lock(self) -> None:
-        """Its holder resumes a coroutine that is closed."""
+        """No test fails if a lock's holder is closed and resumes a closed waiter."""
 
         async def hold(lock: DeferredLock) -> None:
             async with lock:

@@ -73,7 +73,7 @@ class LockTests(SynchronousTestCase):
         self.assertEqual(unmet(wanted, read_lock(RUNTIME.read_text("utf-8"))), [])
 
     def test_build_satisfies_pyproject(self) -> None:
-        """So is what builds the wheel."""
+        """Each build requirement of pyproject.toml is locked within its range."""
         project = tomllib.loads((PROJECT / "pyproject.toml").read_text("utf-8"))
         wanted = project["build-system"]["requires"]
         self.assertEqual(unmet(wanted, read_lock(BUILD.read_text("utf-8"))), [])
@@ -86,7 +86,7 @@ class LockTests(SynchronousTestCase):
             )
 
     def test_misfits_are_found(self) -> None:
-        """What is missing, or out of its range, is named."""
+        """``unmet`` names each requirement that is missing or out of its range."""
         locked = {"klein": "24.8.0", "treq": "24.1"}
         found = unmet(["Klein >=24.8, <28", "treq >=24.9", "click >=8"], locked)
         self.assertEqual(

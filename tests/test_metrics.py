@@ -47,7 +47,7 @@ class RequestTests(SynchronousTestCase):
         self.assertEqual(metrics.kinds[Kind.OTHER].statuses, {})
 
     def test_what_was_refused_has_no_time(self) -> None:
-        """Else an overloaded node would seem to be quick."""
+        """A refused request is not timed, since an overloaded node would seem quick."""
         metrics = RequestMetrics()
         metrics.answered(Kind.PUT, 503, None)
         of_put = metrics.kinds[Kind.PUT]
@@ -65,7 +65,7 @@ class WriteAgesTests(SynchronousTestCase):
         self.assertEqual(self.ages.oldest_lacking_s({}, 5.0), 0.0)
 
     def test_the_oldest_counts(self) -> None:
-        """Not the newest, and not when it was last seen to lack something."""
+        """The lag of a peer is the age of the oldest write that it lacks."""
         for counter in range(1, 11):
             self.ages.durable(minted(counter), float(counter))
         for known in range(10):
@@ -90,7 +90,7 @@ class WriteAgesTests(SynchronousTestCase):
             self.assertEqual(self.ages.oldest_lacking_s({ACTOR: known}, 10.0), lag)
 
     def test_incarnations(self) -> None:
-        """What was written before an incarnation was changed can be lacking, too."""
+        """The lag also counts the writes that the node made under an earlier actor."""
         self.ages.durable(minted(1), 1.0)
         self.ages.durable(minted(1, actor=OTHER), 2.0)
         self.assertEqual(self.ages.oldest_lacking_s({OTHER: 1}, 5.0), 4.0)
@@ -105,7 +105,10 @@ class WriteAgesTests(SynchronousTestCase):
 
     @slow
     def test_a_dead_peer_costs_no_memory(self) -> None:
-        """However long it is away; its lag is too great by a part at most."""
+        """
+        The number of stored times is bounded, and the lag is too great by at most a
+        fraction.
+        """
         count = 100 * WriteAges.TIMES_MAX
         for counter in range(1, count):
             self.ages.durable(minted(counter), float(counter))
@@ -137,7 +140,9 @@ class TurnTests(SynchronousTestCase):
         self.assertLess(self.probe.longest_s, 0.011)
 
     def test_a_long_turn(self) -> None:
-        """It is seen with its length, a step less at worst, for about a minute."""
+        """
+        The probe shows a long turn for about a minute, too short by at most one step.
+        """
         self.clock.advance(0.3)
         self.assertAlmostEqual(self.probe.longest_s, 0.25)
         self.clock.pump([0.05] * 49 * 20)

@@ -44,7 +44,7 @@ class Assembly(SynchronousTestCase):
         self.successResultOf(stopped)
 
     def test_a_port_for_redis_clients(self) -> None:
-        """It opens beside the HTTP port, only if the operator wants that."""
+        """``KVS_REDIS_LISTEN`` opens a second port, and a bad value is refused."""
         service = self.build(
             KVS_DATA_DIR="", KVS_LISTEN="tcp:8080", KVS_REDIS_LISTEN="tcp:6379"
         )
@@ -126,7 +126,7 @@ class Assembly(SynchronousTestCase):
         return " ".join(str(event.get("line")) for event in events)
 
     def test_a_bad_endpoint(self) -> None:
-        """What is no endpoint is refused before anything starts."""
+        """An invalid ``KVS_LISTEN`` is refused before anything starts."""
         for text in ("foo:1", "tcp:abc", "tcp", "tcp:80:nonsense=1", "ssl:443:"):
             with self.assertRaisesRegex(BadConfiguration, "KVS_LISTEN .--listen.: got"):
                 self.build(KVS_DATA_DIR="", KVS_LISTEN=text)

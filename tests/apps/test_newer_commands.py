@@ -26,7 +26,7 @@ class NewerTests(OracleCase):
     skip = None if os.environ.get("KVS_APP_TESTS") else "KVS_APP_TESTS turns it on"
 
     def test_same_replies(self) -> None:
-        """Also for keys of other types, and for bad arguments."""
+        """A node replies as Valkey does, also to wrong types and bad arguments."""
         (valkey, node), rng = self.beside("valkey-server"), Random(SEED)
         for _ in range(60):
             commands = Commands(rng)
@@ -76,7 +76,9 @@ class FieldTtlTests(OracleCase):
         self.compare(TWISTD)
 
     def test_paged_hashes(self) -> None:
-        """The same if a hash with three fields has pages."""
+        """
+        The commands for TTLs of fields also answer alike if tiny hashes have pages.
+        """
         command = "-c", _TINY_PAGES + TWISTD[1], *TWISTD[2:]
         self.compare(command)
 

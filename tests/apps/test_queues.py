@@ -134,7 +134,7 @@ class UnknownTests(QueueCase):
         self.assertEqual([c for c in self.clients if "UNKNOWN" in c.printed()], hit)
 
     def test_streaq(self) -> None:
-        """Its worker exits; the next one runs the job."""
+        """A streaQ worker exits on an unknown result; the next one runs the job."""
         if "streaq" not in without():
             self.skipTest("needs streaq")
         switch = self.directory / "unsure"

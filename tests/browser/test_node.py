@@ -138,7 +138,7 @@ class NodePageTests(OneNodeCase):
         self.check_page()
 
     def test_figures(self) -> None:
-        """It names the release, counts the keys and leads to their databases."""
+        """The page names the release, counts the keys and links to their databases."""
         self.open().put("plain", 0, ttl_s=3600)
         kvs = Client(self.nodes[0].name, db=3)
         self.addCleanup(kvs.close)
@@ -152,7 +152,10 @@ class NodePageTests(OneNodeCase):
         self.check_page()
 
     def test_kinds_and_times(self) -> None:
-        """Both lists have them, by the clock of the node and not of the browser."""
+        """
+        The lists of keys and of changes show each key's kind and TTL, by the clock of
+        the node and not of the browser.
+        """
         kvs = self.open()
         self.shows("#keys", "There are no keys yet")
         self.browser.run(WRONG_CLOCK)

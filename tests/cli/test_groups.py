@@ -43,12 +43,12 @@ class KeyTests(CommandsCase):
                 self.assertIn(printed, self.kvs(self.at, *command.split()).stdout)
 
     def test_list(self) -> None:
-        """It is sorted, and has a folder once."""
+        """``ls`` sorts the keys of all groups, and shows each folder once."""
         self.assertEqual(self.kvs(self.at, "ls").stdout, "a/\nb\n")
         self.assertEqual(self.kvs(self.at, "ls", "a/").stdout.split(), KEYS)
 
     def test_delete_a_folder(self) -> None:
-        """Its keys may have any slots, in any database."""
+        """``delete --recursive`` deletes keys of any slot, in the chosen database."""
         for name in r"a/\xff", "a/1":
             self.kvs(self.at, "put", "--db", "3", name, "v")
         for db, count, left in ((), 4, "b\n"), (("--db", "3"), 2, ""):
@@ -88,7 +88,7 @@ class StatusTests(CommandsCase):
     """``kvs status``."""
 
     def test_a_machine(self) -> None:
-        """It shows what each member holds, and a row for each group."""
+        """``status`` shows what each member holds, and a row for each group."""
         first, second, _ = self.cluster(3, 2, k=2)
         first.put(key_in(1, 2))
         printed = self.kvs(second, "status").stdout
@@ -102,7 +102,7 @@ class StatusTests(CommandsCase):
         self.assertRegex(lines[-1], r"^1 proxy 0 .* 2, 0 [02]$")
 
     def test_one_group(self) -> None:
-        """With ``--group`` it shows what it shows of a node."""
+        """``status --group`` shows one group in the form that it has for a node."""
         printed = self.kvs(self.machine(2), "status", "--group", "1").stdout
         self.assertIn("replica in group 1 of 2, serving\n1 of 3 replicas", printed)
 
@@ -121,7 +121,9 @@ class DemoTests(SynchronousTestCase):
     """``kvs demo``."""
 
     def test_its_nodes_have_one_group(self) -> None:
-        """They do not inherit ``KVS_GROUPS``: their ports follow each other."""
+        """
+        The demo's nodes do not inherit ``KVS_GROUPS``, as their ports are adjacent.
+        """
         environments: list[object] = []
         reactor = SimpleNamespace(
             spawnProcess=lambda *_, env, childFDs: environments.append(env)

@@ -69,7 +69,9 @@ class GroupBackupTests(SynchronousTestCase):
             self.assertEqual((self.state("s"), self.state("empty")), before)
 
     def test_idle_consumer_of_0_5_0(self) -> None:
-        """That release wrote -1.0 for a consumer that never got an entry."""
+        """
+        An import accepts the -1.0 that 0.5.0 wrote for a consumer without any entry.
+        """
         saved = (EXPORTS / "idle-consumer-0.5.0.ndjson").read_bytes()
         self.assertIn(b",-1.0]", saved)
         backup.load(self.kvs, [saved])
@@ -78,7 +80,10 @@ class GroupBackupTests(SynchronousTestCase):
         self.assertEqual(self.ask("LLEN", "queue"), 100)
 
     def test_incremental_backup(self) -> None:
-        """It has the changes of a group that leave the head of its stream alone."""
+        """
+        An incremental backup has those changes of a consumer group that leave the head
+        of its stream alone.
+        """
         self.add(1, 21)
         self.ask("XGROUP", "CREATE", "s", "g", 0)
         self.read("a", 20)

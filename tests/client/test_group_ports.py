@@ -133,18 +133,20 @@ class ClientTests(GroupsCase):
 
 
 class AsyncClientTests(ClientTests):
-    """So does ``AsyncClient``."""
+    """``AsyncClient`` passes the tests of ``Client``."""
 
     kinds = AsyncInMemory
 
 
 class TwistedClientTests(ClientTests):
-    """So does ``TwistedClient``."""
+    """``TwistedClient`` passes the tests of ``Client``."""
 
     kinds = TwistedInMemory
 
     def test_with_treq(self) -> None:
-        """So does ``KVSClient``."""
+        """
+        After its first answer, ``KVSClient`` uses the own port of the key's group.
+        """
         self.machine(2)
         kvs = KVSClient(f"{HOST}:{PORT}", MemoryRequests(self.world), clock=self.world)
         self.assertEqual(self.ports(lambda: kvs.put(KEY, 1)), [PORT])
@@ -223,7 +225,10 @@ class MappedPortTests(GroupsCase):
         return other
 
     def test_another_name(self) -> None:
-        """They get nothing if the machine has another name, or a bad header."""
+        """
+        The client leaves the ports above a mapped port alone if the machine has another
+        name, or sends a bad header.
+        """
         name = f"{HOST}:{PORT}"
         for header in (f"2; {SECOND}:{PORT}", f"2; {HOST}:80", f"0; {name}", "2", ""):
             self.assertEqual(self.read_thrice(header).asked, [], header)
@@ -236,7 +241,10 @@ class MappedPortTests(GroupsCase):
             self.assertIsNone(ports.port_of(KEY))
 
     def test_the_same_name(self) -> None:
-        """A container may have the name of its mapped port: they get only a probe."""
+        """
+        The ports above get only a probe, since a container may have the same name as
+        its mapped port.
+        """
         [probe] = self.read_thrice(f"2; {HOST}:{PORT}").asked
         self.assertEqual((probe.uri, [*probe.headers]), ("/health/live", ["host"]))
 
@@ -282,7 +290,7 @@ class CallTests(GroupsCase):
         self.assertEqual(list(kvs.keys()), ["{a}1", "{a}2"])
 
     def test_watch_and_mirror(self) -> None:
-        """Both begin with all groups, and a checkpoint continues at any machine."""
+        """A watch and a mirror cover all groups; a checkpoint works at any machine."""
         self.cluster(2, 4, 2)
         kvs = self.filled(HOST)
         with kvs.mirror() as mirror:
@@ -333,7 +341,10 @@ class CallTests(GroupsCase):
         self.assertGreater(len(long), PAYLOAD_HEADER_BYTES_MAX)
 
     def test_a_machine_that_is_not_split_yet(self) -> None:
-        """It refuses the payload of a split one, and every call goes on to that."""
+        """
+        A machine with fewer groups refuses the payload of a split machine, so every
+        kind of call goes on to the split one.
+        """
         self.cluster(2, 2, 2)[0].stop()
         self.machine(1, HOST, K="2", VIEW=f"{HOST}:{PORT},{SECOND}:{PORT}")
         self.world.advance(10)

@@ -28,7 +28,7 @@ class ResponseTests(SynchronousTestCase):
 
     @given(st.sampled_from(sorted(WHOLE)), st.lists(st.integers(0, 150)))
     def test_pieces(self, whole: bytes, cuts: list[int]) -> None:
-        """It does not matter in which pieces a response arrives."""
+        """A response is parsed alike, wherever its bytes are split."""
         response = Response()
         edges = [0, *sorted(cut for cut in cuts if cut < len(whole)), len(whole)]
         pieces = [whole[a:b] for a, b in pairwise(edges)]

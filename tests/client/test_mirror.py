@@ -66,7 +66,7 @@ class FeedTests(_Carried):
         self.feed = ChangeFeed(self.session, "", since=None, values=True)
 
     def test_pieces(self) -> None:
-        """It does not matter in which pieces a stream arrives."""
+        """The feed is parsed correctly if it arrives one byte at a time."""
         text = HEAD + lines(RESET, key("ü", "\n"), {"type": "new"}, checkpoint("1"))
         pieces = [text[at : at + 1] for at in range(len(text))]
         changes = self.perform(self.feed.next(), None, *pieces)

@@ -25,7 +25,7 @@ class ImageTests(ContainerCase):
     """What the image is, and what it needs."""
 
     def test_hardened(self) -> None:
-        """It needs no rights, and writes to its volume only."""
+        """The image runs without capabilities, and writes only to its volume."""
         [ip] = self.ips[:1]
         node = self.container(
             "--read-only",
@@ -124,7 +124,7 @@ class ImageTests(ContainerCase):
         self.assertEqual(put(node.name, "key", "value").status, 201)
 
     def test_healthy_with_tls(self) -> None:
-        """Its health check also finds a node that takes no plain text."""
+        """The image's health check passes at a node that requires TLS."""
         [ip] = self.ips[:1]
         directory = Path(self.mktemp()).absolute()
         directory.mkdir()
@@ -187,7 +187,7 @@ class ImageTests(ContainerCase):
             node.start()
 
     def test_bad_configuration(self) -> None:
-        """It ends with one line that names the variable."""
+        """The container exits with one line that names the wrong variable."""
         node = self.container(ip=self.ips[0], K="0", VIEW="a:1", IPPORT="a:1")
         node.run()
         self.assertEqual(docker("wait", node.id), "1")

@@ -29,7 +29,7 @@ class CatalogTests(GroupClientsCase):
         self.assertEqual(self.ask_all("FUNCTION", "LIST"), [[], []])
 
     def test_cluster_clients(self) -> None:
-        """They send each change to every shard, and get no error for that."""
+        """A client that sends the same change to every shard gets no error for that."""
         self.assertEqual(self.ask_all("FUNCTION", "LOAD", library("f")), [b"f"] * 2)
         other = self.ask_all("FUNCTION", "LOAD", library("f", "return 2"))
         self.assertEqual(other, ["-ERR Library 'f' already exists"] * 2)
@@ -64,7 +64,10 @@ class CapTests(GroupClientsCase):
     """Each group has its own share of the cap."""
 
     def test_full_group(self) -> None:
-        """It takes what another group has accepted, or the two would differ."""
+        """
+        A full group still takes a library that another group has accepted, since the
+        two would differ otherwise.
+        """
         machine = self.alone(2, KVS_DATA_BYTES_MAX="2mb", KVS_VALUE_BYTES_MAX="1mb")
         full, tag = GroupClient(machine, 1).ask, key_in(1, 2)
         replies = [full("SET", f"{{{tag}}}{n}", "x" * 300_000) for n in range(6)]

@@ -131,7 +131,9 @@ class MetricsTests(MachinesCase):
                 self.assertIn(groups, [{"0", "1", "3"}, set()], family.name)
 
     def test_a_request_counts_once(self) -> None:
-        """It counts at the process that has the client, not at that of its key."""
+        """
+        Only the process that has the client's connection counts a relayed request.
+        """
         machine = self.machine(2)
         machine.put(key_in(1, 2))
         counted = samples_of(machine, "kvs_requests_total", kind="put", status="201")
@@ -165,7 +167,7 @@ class ActivityTests(MachinesCase):
         self.assertIsNotNone(activity["counted_s_ago"])
 
     def test_bad_query(self) -> None:
-        """What all groups refuse, the machine refuses."""
+        """The machine refuses a query that all its groups refuse."""
         self.assertEqual(self.machine(2).ask("GET", "/kvs/activity?x").status, 400)
 
 

@@ -151,7 +151,10 @@ class KeyTests(MachinesCase):
         self.assertEqual(machine.get(key_in(1, 2, "own/")).status, 401)
 
     def test_group_stands_still(self) -> None:
-        """Its keys get 504, the write is not made later, and other keys go on."""
+        """
+        A write to a frozen group gets 504 and is not made later.  Other groups keep
+        taking writes.
+        """
         machine, late = self.machine(2), key_in(1, 2)
         machine.ends[0, 1].frozen = True
         self.assertEqual(machine.put(late).status, 504)

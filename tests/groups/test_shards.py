@@ -153,7 +153,9 @@ class MessageTests(GroupClientsCase):
         return [[text for *_, text in one.received()] for one in self.listeners]
 
     def test_all_hear_in_order(self) -> None:
-        """Each gets each message once, also those of transactions and scripts."""
+        """
+        Each subscriber gets each message once, also from transactions and scripts.
+        """
         texts = [b"%d" % n for n in range(20)]
         counts = self.client.pipeline(*[["PUBLISH", "news", text] for text in texts])
         self.assertEqual(counts, [4] * 20)
@@ -179,7 +181,9 @@ class MessageTests(GroupClientsCase):
         self.assertEqual(self.heard(), [[b"0", b"1"]] * 4)
 
     def test_silent_sibling(self) -> None:
-        """Its group misses the messages, and only the first publisher waits."""
+        """
+        A silent group misses the messages, and only the first PUBLISH waits for it.
+        """
         silence(self.machines[0], 1)
         for limit_s in (0.7, 0):
             self.assertEqual(self.client.ask("PUBLISH", "news", 1, limit_s=limit_s), 2)

@@ -98,7 +98,7 @@ class SplitTests(SplitCase):
             self.assert_holds(self.machine, groups, self.whole)
 
     def test_early_answers(self) -> None:
-        """The writes that a killed node has answered early are split, too (R55)."""
+        """A split includes the writes that a killed node has answered early."""
         early = [version(B, number, f"early {number}") for number in range(1, 9)]
         with self.machine.opened() as store:
             assert store.journal is not None
@@ -109,7 +109,7 @@ class SplitTests(SplitCase):
         self.assert_holds(self.machine, 2, Held([state], self.whole.versions + early))
 
     def test_early_answers_of_a_release(self) -> None:
-        """So are those that release 0.8.0 has left in the log."""
+        """A split includes the early answers that release 0.8.0 has left in the log."""
         early = [version(B, number, f"early {number}") for number in range(1, 9)]
         record = encode_record(JournalRecord(1, early))
         [(store,)] = run_sql(self.root, "SELECT value FROM meta WHERE name = 'store'")
@@ -146,7 +146,10 @@ class SplitTests(SplitCase):
         self.assertEqual(len(self.machine.held(4).versions), len(self.whole.versions))
 
     def test_new_directory(self) -> None:
-        """It gets empty groups, without a word; one group makes its store itself."""
+        """
+        A new directory gets empty groups, and nothing is logged.  With one group, the
+        node creates the store itself.
+        """
         self.machine = StoppedMachine(Path(self.mktemp(), "below"))
         self.assertEqual(self.logged(1), [])
         self.assertFalse(self.machine.root.exists())
@@ -155,7 +158,7 @@ class SplitTests(SplitCase):
         self.assertIn("has 2 groups", self.refusal(BadConfiguration, 1))
 
     def test_only_the_owner_reads_the_copies(self) -> None:
-        """They have the modes of any data directory."""
+        """The files of the new groups have the modes of any data directory."""
         self.machine.prepare(2)
         modes = {path.stat().st_mode & 0o777 for path in self.root.rglob("*")}
         self.assertEqual(modes, {0o700, 0o600})
@@ -170,7 +173,7 @@ class SplitTests(SplitCase):
         self.assertIn("the split into 2 groups is complete", last)
 
     def test_secret_can_be_changed(self) -> None:
-        """That works during a split, and after it."""
+        """The cluster's secret can be changed during a split, and after it."""
         for groups, secrets in (
             (2, [b"second", DEFAULT_SECRET]),
             (2, [b"second"]),
@@ -190,7 +193,10 @@ class SplitTests(SplitCase):
 
     @slow
     def test_stores_of_releases(self) -> None:
-        """They split whole, and a store from before access tokens stays open."""
+        """
+        A store of any release is split without loss, and one from before access tokens
+        stays open.
+        """
         formats = set()
         for packed in Path(releases.__file__).parent.glob("*/stores.tar.xz"):
             places = Path(self.mktemp()), Path(self.mktemp())
@@ -288,7 +294,9 @@ class RefusedSplitTests(SplitCase):
         )
 
     def test_groups_that_the_identity_does_not_name(self) -> None:
-        """They may have the only copy of writes, so no start replaces them."""
+        """
+        No start replaces such groups, since they may have the only copy of writes.
+        """
         before = Path(shutil.copytree(self.root, self.mktemp()))
         self.machine.prepare(2)
         (self.root / "kvs.identity").unlink()
@@ -353,7 +361,9 @@ class InterruptedSplitTests(SplitCase):
             yield StoppedMachine(left)
 
     def test_next_start_has_all_data(self) -> None:
-        """It may have the number of groups of the split, or a greater one."""
+        """
+        After a kill during a split, a start with as many groups or more has all data.
+        """
         for groups, later in ((2, (2, 4)), (4, (4,))):
             for left, then in zip(self.kills(groups), itertools.cycle(later)):
                 left.prepare(then)

@@ -28,7 +28,7 @@ class SessionTests(CheckCase):
     """What a client has a right to."""
 
     def test_a_good_history_breaks_nothing(self) -> None:
-        """Writes, reads by others, overwriting, concurrent writes, agreement."""
+        """The checkers accept correct reads, overwrites and concurrent writes."""
         written = self.written
         one = written.put(FIRST, 1, "one")
         read = written.get(one, at=1)
@@ -70,7 +70,9 @@ class SessionTests(CheckCase):
         self.assert_broken("sessions")
 
     def test_a_marked_answer_may_be_old(self) -> None:
-        """But not when all has been well for some time."""
+        """
+        A stale answer is a violation only once the cluster has had time to settle.
+        """
         wrote = self.written.put(FIRST, 1, "value")
         self.written.get(NOTHING, given=wrote, stale=True)
         self.assert_broken()
@@ -83,13 +85,16 @@ class SessionTests(CheckCase):
         self.assert_broken("staleness")
 
     def test_a_write_that_does_not_follow_what_was_read_is_seen(self) -> None:
-        """Its past lacks what its client knows."""
+        """The checker reports a write whose past lacks a write that its client knew."""
         wrote = self.written.put(FIRST, 1, "one")
         self.written.put(SECOND, 1, "two", given=wrote, past={})
         self.assert_broken("sessions")
 
     def test_what_was_not_answered_may_be_there_or_not(self) -> None:
-        """Unless its reader knows what has replaced it."""
+        """
+        A read may show an unanswered write or not, but it must not show it to a client
+        that knows a later write.
+        """
         old = self.written.put(FIRST, 1, "old")
         self.written.done("kill", NODES[0])
         self.written.lose("perhaps", given=old)
@@ -123,12 +128,13 @@ class IdentityTests(CheckCase):
         self.assert_broken("identity")
 
     def test_a_value_that_was_never_written_is_seen(self) -> None:
-        """Nor may one be shown before it was written."""
         self.written.get(self.written.loose("made up", FIRST, 1))
         self.assert_broken("identity")
 
     def test_a_version_with_another_time_is_seen(self) -> None:
-        """What was acknowledged at once, by its own node, is there only once."""
+        """
+        The checker reports an acknowledged write that is read with another timestamp.
+        """
         self.written.put(FIRST, 1, "value")
         self.written.pass_by(5)
         self.written.get(self.written.loose("value", FIRST, 1))
@@ -188,7 +194,9 @@ class AnswerTests(CheckCase):
         self.assert_broken("answers")
 
     def test_a_paused_node_need_not_answer(self) -> None:
-        """But the other must, and it must again when it goes on."""
+        """
+        Other nodes must answer in time, and so must the paused node once it resumes.
+        """
         self.written.done("pause", NODES[0])
         self.written.get(NOTHING, seconds=1.5)
         self.assert_broken()
@@ -200,7 +208,7 @@ class AnswerTests(CheckCase):
         self.assert_broken("answers", "answers")
 
     def test_a_long_pause_excuses_the_writes_before_its_end(self) -> None:
-        """A short one does not."""
+        """A short pause excuses no refusal, and no pause excuses one after its end."""
         for seconds, broken in (4, ()), (1, ("answers",)):
             self.written.done("pause", NODES[0])
             self.written.refuse("before", "this node was suspended")
@@ -211,7 +219,7 @@ class AnswerTests(CheckCase):
         self.assert_broken("answers", "answers")
 
     def test_what_the_machine_is_late_is_taken_off(self) -> None:
-        """As much as it was, and no more."""
+        """An answer may be as much later as the test machine was, and no more."""
         self.written.late(2)
         self.written.get(NOTHING, seconds=1.5)
         self.assert_broken()
@@ -228,14 +236,18 @@ class AgreementTests(CheckCase):
     """After all faults all nodes show what they should."""
 
     def test_a_lost_write_is_seen(self) -> None:
-        """It was acknowledged, and is neither there nor replaced."""
+        """
+        The checker reports an acknowledged write that is neither kept nor replaced.
+        """
         old = self.written.put(FIRST, 1, "old")
         self.written.put(SECOND, 1, "lost")
         self.written.settle(self.written.get(old))
         self.assert_broken("durability", "durability")
 
     def test_what_was_only_on_a_lost_disk_may_be_gone(self) -> None:
-        """Until all were seen to agree; what is written there later has to stay."""
+        """
+        A lost disk excuses missing writes only until all nodes were seen to agree.
+        """
         old = self.written.put(FIRST, 1, "old")
         self.written.put(SECOND, 1, "lost")
         self.written.pass_by(1)
@@ -247,7 +259,9 @@ class AgreementTests(CheckCase):
         self.assertIn("durability", self.written.broken())
 
     def test_nodes_that_differ_are_seen(self) -> None:
-        """Both know both writes, and show another one."""
+        """
+        The checker reports two nodes that know both writes but show different ones.
+        """
         lower = self.written.put(FIRST, 1, "lower")
         higher = self.written.put(SECOND, 1, "higher")
         self.written.settle(
@@ -266,7 +280,7 @@ class AgreementTests(CheckCase):
         self.assert_broken("convergence", "convergence")
 
     def test_late_agreement_is_seen(self) -> None:
-        """Over ten seconds, or never."""
+        """The checker reports nodes that need more than ten seconds to agree."""
         wrote = self.written.put(FIRST, 1, "value")
         self.written.done("calm")
         self.written.pass_by(11)
@@ -278,7 +292,7 @@ class FileTests(SynchronousTestCase):
     """A history in a file."""
 
     def test_a_file_is_checked_again(self) -> None:
-        """What was broken is shown with its lines; a line that is cut short is not."""
+        """A violation is shown with its lines, and a truncated last line is ignored."""
         written = WrittenHistory()
         old = written.put(FIRST, 1, "old")
         written.get(old, given=written.put(FIRST, 2, "new", given=old))

@@ -14,7 +14,10 @@ class ClockTests(HostCase):
     """One node's clock is wrong; the machine's and all others are right."""
 
     def test_a_clock_that_is_ahead_wins_only_what_is_concurrent(self) -> None:
-        """It wins against a concurrent write, not against one that comes after it."""
+        """
+        A write with a timestamp from the future beats a concurrent write.  A client
+        that has read it can still replace it.
+        """
         ahead, other, *rest = self.hosts
         self.set_clock(ahead, HOUR_S)
         self.network.cut([ahead], [other, *rest])

@@ -26,7 +26,7 @@ class LeftOverTests(HostCase):
     k = 1
 
     def test_what_a_killed_run_left_is_removed(self) -> None:
-        """Its namespaces go, and what runs there; those of this run stay."""
+        """The namespaces and processes of a killed run go; those of this run stay."""
         ended = subprocess.Popen(["true"])
         ended.wait()
         name = f"{PREFIX}{ended.pid}-host"
@@ -80,7 +80,7 @@ class LineTests(SynchronousTestCase):
         self.assertIn(counts.count(2), range(110, 210))
 
     def test_a_slow_line_delays_each_frame_for_itself(self) -> None:
-        """Within the range, and not in the order of sending."""
+        """Each delay is within the range, and frames overtake each other."""
         moments = [moment for [moment] in self.draw(Quality(delay_ms=50, jitter_ms=20))]
         self.assertGreaterEqual(min(moments), 100.05)
         self.assertLessEqual(max(moments), 100.07)

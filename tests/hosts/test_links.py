@@ -68,7 +68,9 @@ class CutTests(HostCase):
         self.assert_data_agree()
 
     def test_a_proxy_that_is_cut_off_takes_writes_itself(self) -> None:
-        """Its answers are marked; its writes are handed over when it can."""
+        """
+        The proxy marks its answers as stale, and hands over its writes after the cut.
+        """
         proxy = self.hosts[3]
         access = self.network.over(proxy)
         old = self.write(access, "old", "old")
@@ -87,7 +89,7 @@ class InterfaceTests(HostCase):
     """A host whose interface is taken away, as ``docker network disconnect`` does."""
 
     def test_a_replica_without_interface_goes_on_alone(self) -> None:
-        """Asked from within it takes writes; back with its address, all agree."""
+        """The replica takes writes from its own host, and all agree when it is back."""
         away, *others = self.hosts
         payload = self.write(self.network.over(away), "key", "old").payload
         self.assert_goes_on_without_network(0, payload)
@@ -105,7 +107,7 @@ class InterfaceTests(HostCase):
         self.assert_data_agree()
 
     def test_a_proxy_without_interface_goes_on_alone(self) -> None:
-        """Asked from within it takes writes; back with its address, all agree."""
+        """The proxy takes writes from its own host, and all agree when it is back."""
         payload = self.write(self.hosts[0].within, "key", "old").payload
         self.assert_goes_on_without_network(3, payload)
         self.network.connect(self.hosts[3])
@@ -143,7 +145,9 @@ class LineTests(HostCase):
     """A host whose line delays, loses, doubles, and lets frames overtake others."""
 
     def test_causal_reads_over_a_slow_line_are_fresh(self) -> None:
-        """50 to 70 ms each way: what a payload names is fetched before the answer."""
+        """
+        At 50 to 70 ms each way, a node fetches a payload's writes before it answers.
+        """
         far, near = self.hosts[1], self.hosts[0]
         # There and back takes less than a connection may: 150 ms.
         self.network.spoil(far, Quality(delay_ms=50, jitter_ms=20))
@@ -160,7 +164,10 @@ class LineTests(HostCase):
         self.wait_agreed(["k"])
 
     def test_clients_of_a_far_proxy_get_fresh_answers(self) -> None:
-        """100 ms each way to the replicas: connecting takes longer than it may."""
+        """
+        Answers become fresh at 100 ms each way, although connecting then takes longer
+        than a request waits for it.
+        """
         proxy, clients = self.hosts[3], range(8)
         self.network.spoil(proxy, Quality(delay_ms=100))
         payloads = dict.fromkeys(clients, "")
@@ -179,7 +186,10 @@ class LineTests(HostCase):
             )
 
     def test_a_line_that_loses_and_doubles_breaks_nothing(self) -> None:
-        """A fifth lost, a tenth twice, overtaking: answers in time, then one state."""
+        """
+        Nodes answer in time and then agree, although a fifth of the frames is lost, a
+        tenth arrives twice, and frames overtake each other.
+        """
         bad, other = self.hosts[0], self.hosts[2]
         self.network.spoil(bad, Quality(delay_ms=1, jitter_ms=20, loss=20, doubled=10))
         for n in range(20):

@@ -13,7 +13,10 @@ class ChartTests(KubernetesCase):
     """The life of one cluster: each step needs the one before."""
 
     def test_no_request_fails(self) -> None:
-        """Nor is a write lost or a member left dead, whatever an operator changes."""
+        """
+        Updates, scaling, and deleted pods or volumes fail no request, lose no write and
+        leave no member dead.
+        """
         with self.step("install", nodes=3):
             self.install()
             self.start_load("http", "redis", tls=True)

@@ -241,7 +241,7 @@ class RefusalTests(CheckCase):
         self.assertEqual(self.chain.reach("live").rules[0].repaired, 0)
 
     def test_an_overwrite_that_does_not_grow(self) -> None:
-        """It arrives, although a new key of the same write is refused."""
+        """A full shop takes the overwrite, but refuses a new key of the same write."""
         self.flood()
         self.shop("SET", "own", "x" * 15_000)
         self.office("MSET", "price:junk:0", "x" * 9000, "price:new", "x" * 9000)
@@ -249,7 +249,7 @@ class RefusalTests(CheckCase):
         self.assertEqual(self.shop("GET", "price:junk:0"), b"x" * 9000)
 
     def test_an_overwrite_needs_room_only_for_its_growth(self) -> None:
-        """It arrives when the target has less room than the whole value takes."""
+        """An overwrite arrives although the target has no room for a second copy."""
         self.start(shop=Settings(data_bytes_max=200_000))
         self.office("SET", "price:long", "x" * 150_000)
         self.advance(1)
@@ -261,7 +261,7 @@ class RefusalTests(CheckCase):
         self.assert_mirrored()
 
     def test_refused_keys_wait_for_room(self) -> None:
-        """They are not sent again to find out."""
+        """The link does not fetch refused keys again just to see whether they fit."""
         self.flood()
         self.advance(5)
         self.forget_calls()
@@ -291,7 +291,10 @@ class RefusalTests(CheckCase):
         self.assert_mirrored()
 
     def test_a_name_that_is_too_long(self) -> None:
-        """It stops no other key, and the status names it until it is deleted."""
+        """
+        A key whose name is too long for the target stops no other key.  The status
+        names the key until it is deleted.
+        """
         self.start()
         long = "sale:" + "x" * 4090
         self.shop("MSET", long, 1, "sale:short", 2)
@@ -304,7 +307,7 @@ class RefusalTests(CheckCase):
         self.chain.reach("live")
 
     def test_more_refused_keys_than_the_link_remembers(self) -> None:
-        """They arrive when there is room, although one key never will."""
+        """The refused keys arrive when there is room, although one key never will."""
         self.patch(wanted_keys, "BLOCKED_MAX", 4)
         self.start(office=Settings(data_bytes_max=100_000))
         self.office("SET", "own", "x" * 95_000)

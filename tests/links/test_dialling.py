@@ -125,7 +125,10 @@ class PatienceTests(DialCase):
     """A request fails only when no bytes move."""
 
     def test_a_slow_answer(self) -> None:
-        """Even its headers may take minutes."""
+        """
+        The shop waits for an answer that keeps arriving, even if its headers take
+        minutes.
+        """
         asking = self.ask()
         for byte in GOOD:
             self.wait(15)
@@ -143,7 +146,7 @@ class PatienceTests(DialCase):
         self.assertIn("no answer in time", self.reason(second))
 
     def test_a_request_behind_a_copy(self) -> None:
-        """It waits while the copy fills the line, but not for ever."""
+        """A request keeps waiting while a copy fills the line, but not for ever."""
         feed, asking = self.follow(), self.ask()
         page = gzip_messages.encode(
             Page([], Random(0).randbytes(2000).hex(), live=True)

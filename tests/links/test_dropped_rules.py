@@ -98,7 +98,10 @@ class QueueTests(DropCase):
         self.assertEqual(self.orders(), [[], [b"one"], []])
 
     def test_newer_file(self) -> None:
-        """It settles the queue that only the older file has."""
+        """
+        If a newer link file drops a queue, its unconfirmed batch ends up only at head
+        office.
+        """
         self.start()
         self.lose_confirmation()
         self.restart_with(PRICES)
@@ -161,7 +164,10 @@ class OlderEndTests(DropCase):
         self.assertEqual([one for one in calls if isinstance(one, LastReceived)], [])
 
     def test_shop(self) -> None:
-        """It stores no setup, which a member of 0.8.0 would take for a shop."""
+        """
+        A shop with a member of 0.8.0 stores no setup, since that member would take the
+        record for that of a linked shop.
+        """
         self.drop_by_file("shop")
         self.assertEqual(self.shop("EXISTS", SHOPS), 0)
 
@@ -183,13 +189,18 @@ class FollowerTests(DropCase):
         self.assertRaises(ConditionFailed, self.wait, second.follow(Setup("a", RULES)))
 
     def test_rule_for_the_records_of_the_link(self) -> None:
-        """Not even head office can make the shop mirror over its own setup."""
+        """
+        Head office cannot make the shop pull keys over its own ``~link:`` records.
+        """
         self.start()
         self.wait(self.follower().follow(Setup("a", LinkRules("", pull=("~link:",)))))
         self.assertEqual(self.follower().rules, RULES.rules())
 
     def test_late_answer_to_a_second_link(self) -> None:
-        """Its setup does not replace the later one that the first link has stored."""
+        """
+        An old setup that reaches a second link late does not replace the newer setup
+        that the first link has stored.
+        """
         self.start(shop_nodes=2)
         self.chain.everywhere = True
         self.advance(1)
@@ -222,7 +233,7 @@ class FollowerTests(DropCase):
         self.chain.reach("live")
 
     def test_newer_file(self) -> None:
-        """It replaces the stored setup at once, also without a line."""
+        """A newer link file replaces the stored setup at once, even during a cut."""
         self.start()
         self.follow(drop=[PRICES])
         self.chain.cut_line()

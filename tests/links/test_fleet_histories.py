@@ -56,7 +56,10 @@ class MirrorTests(FleetCase):
         )
 
     def test_a_choice_from_before_the_drop(self) -> None:
-        """It deletes no later key, although the shop has never heard of the drop."""
+        """
+        A choice made before a rule was dropped deletes no key written after that,
+        although the shop has never heard of the drop.
+        """
         self.play(
             f"""
             add kind=push; {HEARD}; drop kind=push; {HEARD}; scribble kind=push;
@@ -67,7 +70,7 @@ class MirrorTests(FleetCase):
         )
 
     def test_a_choice_from_before_a_newer_file(self) -> None:
-        """It deletes no later key when the next file has the rule again."""
+        """An old choice deletes no later key when a new file brings its rule back."""
         self.play(
             f"""
             scribble kind=push; new_file kinds=push; {HEARD}; choose end=office;
@@ -77,7 +80,7 @@ class MirrorTests(FleetCase):
         )
 
     def test_a_pull_that_a_newer_file_drops(self) -> None:
-        """It is a new mirror when a third file has it again."""
+        """A dropped pull starts as a new mirror when a third file brings it back."""
         self.play(
             f"""
             new_file kinds=pull; feed kind=pull; {HEARD};
@@ -96,7 +99,7 @@ class QueueTests(FleetCase):
     """Histories that have shown a fault of a queue that is renamed or dropped."""
 
     def test_a_batch_that_outlasts_two_renames(self) -> None:
-        """Its elements have arrived under the other name, so it is refused."""
+        """A late batch is refused if its elements have arrived under another name."""
         self.play(
             f"""
             add kind=send; {HEARD}; lose_answer after_calls=0 late_s=20;

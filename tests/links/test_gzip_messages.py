@@ -20,7 +20,7 @@ class OnlyMessageTests(SynchronousTestCase):
         self.assertRaises(TooLarge, only_message, gzip.compress(b"a" * 101), 100)
 
     def test_a_second_member_is_refused_unread(self) -> None:
-        """Its size does not matter."""
+        """The error names the second gzip member, and not its excessive size."""
         body = gzip.compress(b"a") + gzip.compress(b"b" * 1000)
         error = self.assertRaises(BadRequest, only_message, body, 100)
         self.assertIn("expected one call", str(error))

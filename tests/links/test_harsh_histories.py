@@ -44,11 +44,11 @@ class LineTests(HarshCase):
         self.play("line kbit=16; flap up_s=90; push_large end=office kb=150")
 
     def test_a_value_above_the_limit_of_a_proxy(self) -> None:
-        """It arrives in pieces."""
+        """A value that the proxy would refuse as a whole arrives in pieces."""
         self.play("line kbit=100000 proxy=strict; flood end=shop keys=1 kb=1200")
 
     def test_one_item_of_a_large_collection(self) -> None:
-        """Its change costs about its own size."""
+        """A change of one item costs about as many bytes as that item has."""
         self.play(
             "fill end=shop key=h kind=zset items=1500; "
             "cheap_edit end=shop key=h how=set"
@@ -60,11 +60,11 @@ class RefusalTests(HarshCase):
     """Histories that have shown a fault at a cap, or at the limit for a value."""
 
     def test_a_refused_element(self) -> None:
-        """It does not travel again and again."""
+        """The link does not send a refused element again and again."""
         self.play("limit end=shop kb=100; push_large end=office kb=150; quiet")
 
     def test_refused_keys(self) -> None:
-        """They do not travel again and again."""
+        """The link does not send refused keys again and again."""
         self.play("cap end=office kb=300; flood end=shop keys=100 kb=4; quiet")
 
     def test_a_flood_of_one_shop(self) -> None:
@@ -181,7 +181,7 @@ class StatusTests(HarshCase):
         )
 
     def test_a_large_value_under_way(self) -> None:
-        """It counts as waiting while its first part travels."""
+        """A large value counts as waiting while its first part travels."""
         self.play(
             """
             cut_line;

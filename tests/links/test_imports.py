@@ -216,7 +216,10 @@ class RunningOfficeTests(ImportCase):
         self.chain.loses = loses
 
     def test_batch_that_arrives_during_the_export(self) -> None:
-        """It is in the backup's long list, but not in its record."""
+        """
+        The backup's list has such a batch, but the queue's record in the backup does
+        not.  After a restore, the batch is not delivered a second time.
+        """
         self.order(*LONG)
         self.lose_next_confirmation()
         fetch = backup._BackupLines._fetch
@@ -250,7 +253,10 @@ class RunningOfficeTests(ImportCase):
         self.assertEqual(len(self.office.queue("orders")), len(LONG))
 
     def test_second_run_without_an_id(self) -> None:
-        """Its short list comes before its records, and so before it pauses all."""
+        """
+        A second run of an unfinished import of 0.8.0 leaves no rule held or paused,
+        although a short list precedes the records that pause all rules.
+        """
         self.order("a")
         lines = self.export_as_0_8_0()
         self.load(lines[:-1])
@@ -293,7 +299,10 @@ class RunningOfficeTests(ImportCase):
         self.assertIn("KVS-Import", str(error))
 
     def test_prices_pause_nothing(self) -> None:
-        """Nor do they ask for a check, whether they come from a backup or not."""
+        """
+        A load of only pulled keys causes neither a pause nor a check, whether or not
+        the keys come from a backup.
+        """
         self.office("SET", "price:tea", 3)
         for lines in self.export("price:")[:-1], [text(put("price:tea", 4))]:
             self.load(lines)

@@ -109,7 +109,7 @@ class PatchTests(LineCase):
         self.assert_mirrored()
 
     def test_a_hash_replaced_by_a_similar_one(self) -> None:
-        """It is compared and patched, although all its pages are new."""
+        """The link compares and patches the hash, although all its pages are new."""
         self.office("COPY", "price:all", "next")
         self.office("HDEL", "next", "f1", "f2")
         self.office("RENAME", "next", "price:all")
@@ -143,7 +143,9 @@ class PatchTests(LineCase):
         self.assert_mirrored()
 
     def test_a_hash_that_changes_faster_than_spans_are_fetched(self) -> None:
-        """It catches up after a long write, since the stream has the later pages."""
+        """
+        The mirror catches up after a long write, since the feed has the later pages.
+        """
         self.patch(repairs, "CHUNKS_MAX", 1)
         self.chain.delay_s = 0.5
         self.office("HSET", "price:all", *[w for n in range(COUNT) for w in (n, n)])
@@ -269,7 +271,7 @@ class FullTargetTests(LineCase):
         self.assert_mirrored()
 
     def test_a_busy_hash_with_a_refused_field(self) -> None:
-        """Its changes arrive, and the long field is sent again only once."""
+        """The other fields arrive, and the refused field is sent again only once."""
         self.start(office=Settings(data_bytes_max=400_000))
         fill_hash(self.shop, "sale:all")
         self.advance(3)

@@ -96,7 +96,9 @@ class UploadTests(PiecesCase):
         self.assertEqual([*map(self.ask, calls)], [0, 2000, 2000, 2000, 2000])
 
     def test_one_upload_for_each_rule(self) -> None:
-        """The next replaces it, and an abandoned one expires."""
+        """
+        A rule's next upload replaces its last one, and an abandoned upload expires.
+        """
         first = self.upload(ORDER)
         self.upload(LastReceived(SEND))
         self.assertRaises(UploadLost, self.ask, first)
@@ -127,7 +129,7 @@ class UploadTests(PiecesCase):
             self.assertRaises(BadRequest, self.ask, PutPiece(SEND, digest, 0, content))
 
     def test_other_bytes_than_announced(self) -> None:
-        """They are not run, even if they are a valid call."""
+        """An upload with the wrong digest is not run, even if it is a valid call."""
         body, digest = gzip_messages.encode(ORDER), digest_of(b"other")
         self.ask(BeginUpload(SEND, digest, len(body)))
         self.ask(PutPiece(SEND, digest, 0, body))
@@ -157,7 +159,9 @@ class DownloadTests(PiecesCase):
         raise AssertionError("the download does not end")
 
     def test_each_node_has_another_checkpoint(self) -> None:
-        """Their pieces fit all the same, so no byte travels twice."""
+        """
+        The pieces from different nodes still fit together, so no byte travels twice.
+        """
         self.office("SET", "price:1", ELEMENT)
         self.chain.advance(1)
         text, count = self.fetch(Follow(PULL), "INCR", "other")
@@ -205,7 +209,10 @@ class FullOfficeTests(ChainCase):
         return [f"sale:{Random(n).randbytes(50).hex()}" for n in range(200)]
 
     def test_deletes_and_overwrites_pass(self) -> None:
-        """Their pieces may exceed the cap, and the value before them is not sent."""
+        """
+        Deletes and overwrites reach a full head office, although their pieces exceed
+        its cap.  A new value that waits before them is not sent.
+        """
         self.shop("SET", "sale:new", Random(1).randbytes(1_000_000))
         self.shop("SET", "sale:photo", photo := Random(2).randbytes(200_000))
         self.shop("DEL", *self.names())
@@ -218,7 +225,7 @@ class FullOfficeTests(ChainCase):
         self.assert_mirrored()
 
     def test_an_order_is_refused_before_its_upload(self) -> None:
-        """It arrives when there is room."""
+        """The shop does not upload a large order until head office has room for it."""
         self.shop("LPUSH", "orders", order := Random(1).randbytes(300_000))
         self.advance(20)
         self.assertLess(self.chain.wire.up.carried - self.before, 50_000)

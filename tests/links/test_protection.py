@@ -73,7 +73,9 @@ class ProxyTests(ShopsCase):
     """A node of the shop stores no keys, so its settings have only the file's rules."""
 
     def test_status(self) -> None:
-        """It shows the rules that head office has changed, as the replicas do."""
+        """
+        The status at a shop's proxy reflects the rules that head office has changed.
+        """
         self.start(shop_nodes=3, k=2)
         self.chain.set(add=[OFFERS], drop=[PRICES, ORDERS])
         self.advance(20)

@@ -116,7 +116,10 @@ class KeyTests(QuotaCase):
         self.assertIn("maxmemory", reason)
 
     def test_a_lower_quota(self) -> None:
-        """It deletes nothing; deletes, and overwrites that do not grow, pass."""
+        """
+        A quota below the shop's size deletes nothing.  Deletes, and overwrites that do
+        not grow, still arrive.
+        """
         self.start_with(100_000)
         self.shop("HSET", "sale:big", *[f"{n:040}" for n in range(1000)])
         self.shop("HSET", "sale:small", "a", "1", "b", "2")
@@ -241,7 +244,10 @@ class ListTests(QuotaCase):
         self.assert_names_quota(RETURNS)
 
     def test_a_full_shop_disturbs_nothing_else(self) -> None:
-        """Its orders, prices and jobs move and do not count; other shops write."""
+        """
+        Orders, prices and jobs still move for a shop at its quota, and do not count
+        towards it.  Other shops can still write.
+        """
         self.start_with()
         self.sell(50)
         before, long = self.kept(), b"x" * QUOTA
@@ -284,7 +290,10 @@ class ClusterTests(QuotaCase):
             self.assertEqual(statuses[0].bytes, QUOTA)
 
     def test_a_primary_that_returns_measures_again(self) -> None:
-        """It does not trust a count from before another node took the shop's keys."""
+        """
+        A primary does not trust a size that it measured before another node took over
+        the shop's writes.
+        """
         self.start_with(office_nodes=3)
         self.sell(1)
         first = self.office.nodes()[0]
@@ -324,7 +333,10 @@ class SizeTests(QuotaCase):
         return values[name]["shop7", "office"]
 
     def test_the_size_is_shown_at_once(self) -> None:
-        """Also without a quota, with binary names, and with the rows of a list."""
+        """
+        Head office shows a shop's size even without a quota.  The size includes keys
+        with binary names, and the rows of a list.
+        """
         self.start(OWN_LIST)
         self.fill(3000)
         self.assertEqual(self.kept(), 3000 * len('shop7:sale:00000"x"'))
@@ -335,7 +347,7 @@ class SizeTests(QuotaCase):
         self.assertIsNone(self.chain.reach("live").bytes)  # The shop does not know it.
 
     def test_metrics(self) -> None:
-        """They have the size and the quota."""
+        """The metrics have a shop's size and its quota."""
         self.start_with()
         self.sell(2)
         self.assertEqual(self.metric("kvs_link_bytes"), 2000)

@@ -54,7 +54,10 @@ class OverlapTests(ShopsCase):
         self.assertEqual(self.shop("GET", "outlet:hours"), b"9 to 5")
 
     def test_another_change(self) -> None:
-        """It is not refused for the waiting rule, and does not let that one in."""
+        """
+        A rule that waits because of an overlap does not block another change, and that
+        change does not start the rule.
+        """
         self.start_after_outlet()
         [answer] = self.add_offers().links
         self.assertIn("'push sale:' of outlet", answer.warnings[0])
@@ -87,7 +90,9 @@ class OverlapTests(ShopsCase):
         self.assertRaises(BadRequest, self.chain.set, add=[rule])
 
     def test_rules_that_0_8_0_has_registered(self) -> None:
-        """They stay in force after the update, and both shops get a warning."""
+        """
+        Overlapping rules stay in force after the update; both shops get a warning.
+        """
         self.start_after_outlet(older="office")
         self.chain.machines.speaks.clear()
         self.office.kill()
@@ -100,7 +105,10 @@ class OverlapTests(ShopsCase):
         self.assertEqual([len(one.warnings) for one in self.links().values()], [1, 1])
 
     def test_a_member_of_0_8_0(self) -> None:
-        """It would not keep to a change, so head office takes none."""
+        """
+        Head office changes and removes no shop while one of its members runs 0.8.0,
+        since that member would not obey.
+        """
         self.start(older="office")
         self.assertRaises(BadRequest, self.chain.set, quota=5)
         self.assertRaises(BadRequest, self.remove, "shop7")
@@ -149,7 +157,9 @@ class RevocationTests(ShopsCase):
         self.assertEqual([rule for rule, _ in self.introduce(OUTLET).refused], [SALES])
 
     def test_a_newer_file(self) -> None:
-        """It replaces the rules, but ends neither a quota nor a pause."""
+        """
+        A newer link file replaces the rules, but ends neither a quota nor a pause.
+        """
         self.start()
         self.introduce(OUTLET)
         self.change("outlet", add=[Rule("pull", "offer:")], quota=5, paused=True)
@@ -174,14 +184,16 @@ class RemovalTests(ShopsCase):
         self.assertEqual(self.office("KEYS", "[^~]*"), before)
 
     def test_keys_of_a_single_shop(self) -> None:
-        """Its prices and its orders stay, although no other shop has these rules."""
+        """Removing the only shop deletes neither the prices nor the shared orders."""
         self.start()
         self.office("SET", "price:1", "a")
         self.office("LPUSH", "orders", "one")
         self.assertEqual(self.remove("shop7", delete_keys=True).deleted_keys, 0)
 
     def test_keys_that_another_shop_has_got(self) -> None:
-        """They stay, and the answer says whose they are."""
+        """
+        A removal keeps keys that belong to another shop by now, and names that shop.
+        """
         self.start()
         self.introduce(LinkRules("outlet", receive=("sale:1",)))
         self.remove("outlet")
@@ -193,7 +205,9 @@ class RemovalTests(ShopsCase):
         self.assertEqual(self.office("GET", "outlet:sale:1"), b"a")
 
     def test_a_refused_rule(self) -> None:
-        """It has never had the keys, so they stay."""
+        """
+        A removal keeps the keys under a refused rule, since the shop never had them.
+        """
         self.start()
         self.office("SET", "price:sale:1", "head office's")
         self.introduce(LinkRules("price", push=("sale:",)))
@@ -211,7 +225,7 @@ class RemovalTests(ShopsCase):
         self.assertNotIn("delete books:*", answer.changes)
 
     def test_dry_run(self) -> None:
-        """It names the keys, and neither deletes them nor removes the shop."""
+        """A dry run names the keys, and neither deletes them nor removes the shop."""
         self.start()
         self.shop("SET", "sale:1", "a")
         self.advance(2)
@@ -258,14 +272,14 @@ class RequestTests(MachinesCase):
             self.assertEqual(found, statuses, (rights, prefix))
 
     def test_a_shops_token(self) -> None:
-        """It cannot change or remove a shop, not even its own."""
+        """A shop's token cannot change or remove any shop, not even its own."""
         for path in SET, REMOVE:
             header = f"Bearer {token_of()}"
             reply = self.office.ask("POST", path, {"all": True}, Authorization=header)
             self.assertIn(reply.status, (401, 403))
 
     def test_bad_bodies(self) -> None:
-        """Each gets 400 with its cause."""
+        """Each invalid body gets 400 with its cause."""
         many = [{"kind": "pull", "name": f"{n}:"} for n in range(30)]
         changes: list[tuple[dict[str, object], str]] = [
             ({"quota": -1}, "quota"),

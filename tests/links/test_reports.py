@@ -83,7 +83,7 @@ class LimitTests(ReportCase):
         self.assertLess(len(short), REPORT_BYTES_MAX)
 
     def test_the_longest_report_is_shortened(self) -> None:
-        """It keeps the states and the holds."""
+        """A shortened report fits the limit, and keeps the hold of each rule."""
         text = "x" * TEXT_MAX
         rules = [Rule("pull", f"{n:040}") for n in range(RULES_MAX)]
         hold = Hold("h" * 16, deletes=5, examples=[text] * 10)
@@ -144,7 +144,7 @@ class CheckTests(ReportCase):
         self.assertEqual(self.link()["state"], "live")
 
     def test_a_shop_of_0_8_stays_live(self) -> None:
-        """It cannot check, and the status says so."""
+        """A shop of 0.8 cannot run a check, and the status says so."""
         self.report(status_report())
         self.check()
         self.assertEqual(

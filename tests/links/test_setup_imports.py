@@ -90,7 +90,7 @@ class EmptyOfficeTests(SetupCase):
         self.assertEqual(self.standing(), "latest")
 
     def test_a_removed_shop(self) -> None:
-        """It is removed again."""
+        """An import removes a shop again that was removed before the backup."""
         self.remove()
         lines = self.replace_office()
         self.assertEqual(self.record().state, "linked")
@@ -98,7 +98,9 @@ class EmptyOfficeTests(SetupCase):
         self.assertEqual((self.standing(), self.record().state), (None, "removed"))
 
     def test_a_newer_file(self) -> None:
-        """Its rules stay, and get the quota and the pause of the backup."""
+        """
+        A shop keeps the rules of its newer file, and gets the backup's quota and pause.
+        """
         self.chain.set(paused=True)
         lines = self.replace_office_after_new_file()
         self.load(lines)
@@ -108,7 +110,9 @@ class EmptyOfficeTests(SetupCase):
         )
 
     def test_a_newer_file_of_a_removed_shop(self) -> None:
-        """It begins without the old quota, as it does at a running head office."""
+        """
+        The shop returns without its old quota, as it does at a running head office.
+        """
         self.remove()
         self.load(self.replace_office_after_new_file())
         self.assertEqual((self.record().state, self.record().quota), ("linked", 0))
@@ -148,7 +152,9 @@ class RunningOfficeTests(SetupCase):
             self.assertEqual(self.record(), newer)
 
     def test_newer_changes(self) -> None:
-        """They stay, also if the clock was set back before them."""
+        """
+        An import keeps changes made after the backup, even if the clock was set back.
+        """
         self.chain.machines.set_skew(self.office.names[0], -3600 * 10**6)
         self.chain.set(drop=[SALES], quota=0)
         self.assert_record_stays()
@@ -165,7 +171,7 @@ class RunningOfficeTests(SetupCase):
         self.assert_record_stays()
 
     def test_keep_with_own_names(self) -> None:
-        """It leaves out the keys that the rules have under their own names."""
+        """``--keep`` leaves out a rule's keys also if ``--as`` has renamed them."""
         own_sales = Rule("push", "sale:", at_office="sales:{shop}:")
         self.chain.set(add=[own_sales, OWN_JOBS], drop=[Rule("receive", "jobs")])
         self.shop("SET", "sale:1", "a")

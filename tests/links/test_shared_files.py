@@ -54,7 +54,10 @@ class SharedFileTests(StatusCase):
             self.assertFalse(self.chain.reach("live", end=end).is_shared)
 
     def test_a_choice_before_the_first_shop_reports_again(self) -> None:
-        """It looks like a replaced machine, but the choice deletes no sale."""
+        """
+        A second shop with the same file looks like a replaced machine at first, but a
+        choice for it deletes no sale of the first shop.
+        """
         self.patch(chain, "REPORT_S", 30)  # Longer than it takes to find the hold.
         self.chain.stop_link(self.shop.nodes()[0])
         self.start_second()

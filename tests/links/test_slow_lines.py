@@ -71,7 +71,10 @@ class BacklogTests(LineCase):
         self.assert_mirrored()
 
     def test_sales(self) -> None:
-        """They arrive within 1.5 times that, and orders pass them."""
+        """
+        A backlog of sales arrives within 1.5 times the time that the line needs for it,
+        and orders overtake it.
+        """
         self.start(wire=(wire := Wire.of(kbit_per_s=64)))
         self.chain.cut_line()
         for number in range(100):
@@ -79,7 +82,10 @@ class BacklogTests(LineCase):
         self.drain(lambda: len(self.office("KEYS", "shop7:sale:*")), wire.up)
 
     def test_prices(self) -> None:
-        """Likewise, although the buffers of a proxy would take them all at once."""
+        """
+        A backlog of prices arrives as fast as one of sales and lets orders pass,
+        although the buffers of a proxy would take it all at once.
+        """
         self.start(wire=(wire := Wire.of(kbit_per_s=64, buffer_bytes=2**22)))
         self.chain.cut_line()
         for number in range(100):
@@ -109,7 +115,7 @@ class CutTests(LineCase):
         self.assertLess(self.chain.wire.carried - before, 3 * len(self.value))
 
     def test_a_pushed_value(self) -> None:
-        """Its pieces are removed afterwards."""
+        """A pushed value arrives despite the cuts, and its pieces are then removed."""
         self.shop("SET", "sale:1", self.value)
         self.arrives(lambda: self.office("GET", "shop7:sale:1"))
         self.assertEqual(self.office("KEYS", "~link:*piece*"), [])
@@ -125,7 +131,7 @@ class CutTests(LineCase):
         self.arrives(lambda: self.shop("HGET", "price:1", "photo"))
 
     def test_a_sent_element(self) -> None:
-        """It arrives once."""
+        """A sent element arrives exactly once despite the cuts."""
         self.shop("LPUSH", "orders", self.value)
         self.arrives(lambda: self.office("LINDEX", "orders", 0))
         self.wait_for(lambda: not self.shop("LLEN", "orders"), 60)

@@ -140,7 +140,7 @@ class RefusalTests(StatusCase):
             self.assertIn("no room", self.rules(end)["send"].reason)
 
     def test_the_count_reaches_head_office(self) -> None:
-        """It shows what the shop has counted."""
+        """Head office shows how many keys wait, as the shop has counted them."""
         self.start()
         self.refuse("push")
         self.shop("MSET", *pairs("sale:", 7))
@@ -159,7 +159,9 @@ class RefusalTests(StatusCase):
 
     @slow
     def test_tries_become_rare(self) -> None:
-        """They are several reports apart, and the rule goes on when it may."""
+        """
+        A refused rule is tried ever more rarely, and goes on when the refusal ends.
+        """
         self.start()
         self.refuse("send")
         self.shop("LPUSH", "orders", 1)
@@ -262,7 +264,9 @@ class CheckTests(StatusCase):
     """An operator asks for a check."""
 
     def test_at_either_end(self) -> None:
-        """That end shows the mirrors as live only when they are equal again."""
+        """
+        The end that asks for a check shows its mirrors as live only once they agree.
+        """
         self.start()
         self.office("SET", "price:1", 1)
         self.advance(1)

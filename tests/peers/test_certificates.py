@@ -87,7 +87,10 @@ class ChainTests(SynchronousTestCase):
             self.assert_expires(LATER, *copies)
 
     def test_a_trusted_intermediate(self) -> None:
-        """Its root counts if that is trusted, too; a renewal must be trusted."""
+        """
+        If both an intermediate and its root are trusted, the earlier expiry counts.
+        The trusted copy of the intermediate counts, not the one in the chain.
+        """
         root = copy_of(self.root, LATER)
         self.assert_expires(LATER, copy_of(self.middle, LAST), root)
         self.assert_expires(SOON, copy_of(self.middle, SOON), root)

@@ -48,7 +48,7 @@ class FarPeerTests(PeerCase):
         self.successResultOf(self.first)
 
     def test_a_question_takes_what_another_needs_no_more(self) -> None:
-        """Those that wait for a connection take the first that is free, in turn."""
+        """Waiting questions take the first connection that becomes free, in turn."""
         second, third = self.ask(connect_s=0.15), self.ask(connect_s=0.15)
         self.net.advance(0.1)
         self.held.callback(ANSWER)
@@ -65,7 +65,9 @@ class FarPeerTests(PeerCase):
         self.assertEqual(self.net.open_connections, 3)
 
     def test_a_refused_connection_fails_only_its_question(self) -> None:
-        """Another that waits, for longer even, may still get one."""
+        """
+        Another question, even one that has waited longer, may still get a connection.
+        """
         second, third = self.ask(connect_s=0.9), self.ask(connect_s=0.9)
         self.net.connecting[1].refuse()
         self.net.flush()
@@ -77,7 +79,7 @@ class FarPeerTests(PeerCase):
         self.successResultOf(second)
 
     def test_a_question_is_not_left_without_a_connection(self) -> None:
-        """What is made for one is not taken by another that may wait in vain then."""
+        """A new connection goes to the question for which it was made."""
         second, third = self.ask(connect_s=0.9), self.ask(connect_s=0.9)
         self.net.connecting[1].succeed()
         self.net.connecting[0].refuse()
@@ -89,7 +91,10 @@ class FarPeerTests(PeerCase):
         self.successResultOf(self.first)
 
     def test_connections_that_are_being_made_are_limited(self) -> None:
-        """However many questions come and go while a peer is silent."""
+        """
+        At most ``CALLS_MAX`` connections to a silent peer are being made, however many
+        questions come and go.
+        """
         for _ in range(3 * CALLS_MAX):
             asked = self.ask(connect_s=0.15)
             asked.cancel()
@@ -107,7 +112,9 @@ class FarPeerTests(PeerCase):
         self.successResultOf(self.first)
 
     def test_a_patient_question_has_its_connection_made_for_longer(self) -> None:
-        """What may wait for more than a second is waited for."""
+        """
+        Connecting goes on for more than a second if the question may wait that long.
+        """
         asked = self.ask(connect_s=3)
         self.net.advance(1.5)
         self.net.dropped.clear()
@@ -130,7 +137,7 @@ class FarPeerTests(PeerCase):
         self.assertEqual(self.net.open_connections, 0)
 
     def test_an_invalid_answer_in_one_piece_ends_its_connection(self) -> None:
-        """Also where head and body came in one piece."""
+        """The connection is not reused, although the whole answer has been read."""
         second = self.ask(forward(Operation.PUT), connect_s=0.15)
         near, far = self.net.connections[0]
         good = answer_to(near.deliveries[0], b"x")

@@ -174,7 +174,9 @@ class SlowPeerTests(OneClientCase):
         self.assertEqual(len(self.peer.node.asked), 2)
 
     def test_question_called_off_within_the_answer(self) -> None:
-        """Also while the answer's body is coming."""
+        """
+        Cancelling a question closes its connection, also in the middle of the answer.
+        """
         made = self.serve(Silent)
         asked = self.ask()
         signed = answer_to(made[0].heard, b"x" * 100)
@@ -218,7 +220,7 @@ class BadPeerTests(OneClientCase):
         self.assertEqual(reply.answer, ANSWER)
 
     def test_changed_answers_are_refused(self) -> None:
-        """One changed byte, one more or one of another length: not understood."""
+        """An answer with a changed byte, an added byte or a wrong length is refused."""
         for change in (
             lambda good: good[:-1] + bytes([good[-1] ^ 1]),
             lambda good: good.replace(b"KVS-Peer", b"KVS-Pear"),
@@ -283,7 +285,7 @@ class BadPeerTests(OneClientCase):
         self.failureResultOf(asked, BadPeerMessage)
 
     def test_peer_with_another_secret_is_not_understood(self) -> None:
-        """It refuses us, and we do not believe that it does."""
+        """The peer refuses the request, and the asker cannot verify that refusal."""
         other = Peer(self.net, PEER, b"x" * 32)
         self.net.listen("10.0.0.2", 80, other.site)
         failure = self.failureResultOf(self.ask(), BadPeerMessage)
@@ -309,7 +311,9 @@ class BadPeerTests(OneClientCase):
         self.assertEqual(other.node.asked, [])
 
     def test_idle_connection_that_talks_is_dropped(self) -> None:
-        """What comes unasked is no answer to the next question."""
+        """
+        Bytes that arrive unasked are not taken for the answer to the next question.
+        """
         made = self.serve(Silent)
         asked = self.ask()
         made[0].transport.write(answer_to(made[0].heard, Codec().encode(ANSWER)))
@@ -363,7 +367,7 @@ class BadPeerTests(OneClientCase):
             self.assertEqual(self.net.open_connections, 0)
 
     def test_garbage_is_refused_without_a_log_line(self) -> None:
-        """It ends the request and the connection, during an upload or after it."""
+        """Garbage ends the request and the connection, during an upload or after it."""
         ok = b"HTTP/1.1 200 OK\r\n"
         moved = b"HTTP/1.1 307 Moved\r\nLocation: /x\r\nContent-Length: 0\r\n\r\n"
         answers: list[Callable[[bytes], bytes]] = [
@@ -390,7 +394,9 @@ class BadPeerTests(OneClientCase):
             self.assertEqual((list(events), self.net.open_connections), ([], 0))
 
     def test_unsigned_headers_are_ignored(self) -> None:
-        """They do not change how a signed answer is read, and cause no log line."""
+        """
+        Added headers do not change how a signed answer is read, and are not logged.
+        """
         for line in (
             b"Transfer-Encoding: chunked",
             b"Set-Cookie: \xff",

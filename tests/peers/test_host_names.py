@@ -25,7 +25,9 @@ class NameTests(PeerCase):
         self.names["box_1"] = ["10.0.0.3"]
 
     def test_named_peer_is_reached(self) -> None:
-        """Also by names that are none in the DNS proper, as containers have."""
+        """
+        A peer may have the name of a container, which need not be valid in the DNS.
+        """
         self.assertEqual(self.successResultOf(self.ask(peer=self.NAMED)).answer, ANSWER)
 
     def test_unknown_name_is_unreachable(self) -> None:

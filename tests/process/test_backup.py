@@ -74,7 +74,9 @@ class BackupTests(CommandCase):
             writer.join()
 
     def test_backup_and_increments(self) -> None:
-        """They bring back every key, but no value that has expired meanwhile."""
+        """
+        A backup and its increments restore every key that has not expired meanwhile.
+        """
         old, new = free_names(3), free_names(2)
         self.cluster(old, 3)
         self.environ = {"KVS_NODE": old[0]}
@@ -193,7 +195,9 @@ class BackupTests(CommandCase):
             self.assertIn(b"%d keys" % len(wanted), self.kvs("import", "saved"))
 
     def test_token_with_a_prefix(self) -> None:
-        """It saves and restores its keys in every database, and no others."""
+        """
+        Such a token saves and restores its own keys in each database, and no others.
+        """
         [name] = free_names(1)
         secret = secrets.token_hex(32)
         (self.directory / "auth").write_text(secret)

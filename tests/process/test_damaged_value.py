@@ -48,7 +48,7 @@ class DamagedValueTests(RedisServersCase):
         self.assertIn("\nkvs_damaged_values 1", scrape(one.name))
 
     def test_a_new_replica(self) -> None:
-        """It gets the data from a replica that has all of it."""
+        """A new replica gets the data from a replica whose copy is intact."""
         names = harness.free_names(3)
         self.cluster(names, 3)
         self.assertEqual(put(names[0], "key", VALUE).status, 201)

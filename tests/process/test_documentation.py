@@ -48,14 +48,16 @@ class DemoTests(ProcessCase):
         return directory / "shell"
 
     def test_pages(self) -> None:
-        """All but that about TLS."""
+        """The commands of each demo page work.  The page on TLS has its own test."""
         pages = [page for page in pages_with("demo") if TLS not in page[0].place]
         self.assertNotEqual(pages, [])
         for page in pages:
             self.run_page(page)
 
     def test_tls(self) -> None:
-        """Also programs that are stricter than ours accept the certificates."""
+        """
+        The certificates that the page on TLS makes also pass a strict verification.
+        """
         [page] = [page for page in pages_with("demo") if TLS in page[0].place]
         made = self.run_page(page)
         self.assert_valid(made, "localhost", "127.0.0.1")

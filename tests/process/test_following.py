@@ -279,7 +279,10 @@ class CheckTests(FollowingCase):
     """``kvs import --check``, without a cluster."""
 
     def test_fits_or_not(self) -> None:
-        """It names missing commands, keys beyond a limit, libraries and settings."""
+        """
+        ``--check`` names missing commands, keys beyond a limit, client libraries and
+        the settings that they need.
+        """
         self.environ = {}
         redis = self.server("--maxmemory", "1gb", "--maxmemory-policy", "allkeys-lfu")
         with connect(*redis, 3) as theirs:
@@ -302,7 +305,10 @@ class CheckTests(FollowingCase):
         self.assertEqual([*found["left_out"].values()], [["'huge' in database 3"]])
 
     def test_functions(self) -> None:
-        """It says that it has not checked them; the manual's rights are enough."""
+        """
+        ``--check`` says that it has not checked the code of functions, and needs only
+        the rights that the manual lists.
+        """
         self.environ = {}
         rights = "~*", "+@read", "+select", "+info"
         host, port = self.server(

@@ -27,7 +27,9 @@ class StopTests(ProcessCase):
     """What a node does between the signal to stop and its end."""
 
     def test_ready_no_more_and_answering(self) -> None:
-        """It tells at once that it leaves, and answers until the drain is over."""
+        """
+        After SIGTERM a node is at once not ready, but answers until the drain ends.
+        """
         [name] = free_names(1)
         node = self.node(name, KVS_DRAIN_S="3")
         node.start()
@@ -42,7 +44,9 @@ class StopTests(ProcessCase):
         self.assertGreater(time.monotonic() - began, 3)
 
     def test_stop_under_load(self) -> None:
-        """It stops in time, and has every acknowledged write when it starts again."""
+        """
+        A node stops in time, and has every acknowledged write when it starts again.
+        """
         names = free_names(2)
         self.cluster(names, 2)
         node, other = self.nodes
@@ -75,7 +79,10 @@ class HealthcheckTests(ProcessCase):
     """What an engine runs in a container to see whether its node lives."""
 
     def test_it_follows_the_node(self) -> None:
-        """Its exit status is 0 while the node answers, and 1 with a line else."""
+        """
+        The health check exits with 0 while the node answers, and otherwise with 1 and a
+        line that says why.
+        """
         [name] = free_names(1)
         # On all addresses, as a container's node listens.
         node = self.node(name, KVS_LISTEN=f"tcp:{name.rpartition(':')[2]}")

@@ -122,7 +122,7 @@ class StopTests(LauncherCase):
         )
 
     def test_drain(self) -> None:
-        """It is not ready but answers, until the drain is over."""
+        """A machine that drains is not ready, but answers until the drain is over."""
         machine = self.started(KVS_DRAIN_S="3")
         machine.signal(signal.SIGTERM)
         wait_until("it leaves", partial(has_left, self.name))
@@ -164,7 +164,10 @@ class StopTests(LauncherCase):
             self.assertEqual(self.take_problems(machine), [])
 
     def test_a_child_that_stands_still(self) -> None:
-        """Its writes fail for good, the machine is not ready, and it can be stopped."""
+        """
+        A write to a suspended group fails and is not made later.  The machine is not
+        ready meanwhile, and can still be stopped.
+        """
         machine = self.started(KVS_DRAIN_S="300")
         # The kernel gives connections to the public port also to a stopped process.
         other = own_port(self.name, 0)
@@ -338,7 +341,10 @@ class DaemonTests(LauncherCase):
         return done
 
     def test_relative_paths(self) -> None:
-        """It logs to its file, starts a new one if told, and removes its pid file."""
+        """
+        A daemon finds relative paths, rotates its log on a signal, and removes its pid
+        file at the end.
+        """
         run, log = self.directory / "run", self.directory / "node.log"
         run.mkdir()
         (self.directory / "auth").write_text("a" * 32)
@@ -359,7 +365,9 @@ class DaemonTests(LauncherCase):
         self.assertFalse((run / "node.pid").exists())
 
     def test_refused_before_it_detaches(self) -> None:
-        """What would stop the children gives one line, and no data directory."""
+        """
+        A setting that would stop the children gives one line, and no data directory.
+        """
         few_files = "import resource as r; r.setrlimit(r.RLIMIT_NOFILE, (256, 256));"
         host, redis = self.name.split(":")[0], redis_port(self.name)
         self.enterContext(socket.create_server((host, redis + 1)))

@@ -107,7 +107,7 @@ class MovingTests(CommandCase, RedisServersCase):
             )
 
     def test_consumer_groups(self) -> None:
-        """They arrive with their consumers and pending entries, and return the same."""
+        """Consumer groups move in and out with their consumers and pending entries."""
         self.begin()
         old, new = self.server(), self.server()
         with connect(*old) as client, client.pipeline() as pipe:
@@ -129,7 +129,9 @@ class MovingTests(CommandCase, RedisServersCase):
                 self.assertEqual(groups(*copy, key), groups(*old, key))
 
     def test_left_out(self) -> None:
-        """Each is named, the rest is copied, and the exit status says so."""
+        """
+        An import names each key that it leaves out, copies the rest, and exits with 5.
+        """
         self.begin()
         old = self.server("--databases", "17")
         with connect(*old) as client, connect(*old, 16) as other:
@@ -174,7 +176,10 @@ class MovingTests(CommandCase, RedisServersCase):
         self.assertEqual(self.fails("--verbose", url, status=5).count("'bob:"), 20)
 
     def test_replica(self) -> None:
-        """It is refused until it has reached its master, and incomplete without it."""
+        """
+        An import refuses a Redis replica that has never reached its master, and warns
+        of missing writes if the replica has lost its master.
+        """
         self.begin()
         master = self.server("--repl-diskless-sync-delay", "0")
         replica = self.server("--replicaof", "127.0.0.1", str(free_port(1)))
@@ -198,7 +203,7 @@ class MovingTests(CommandCase, RedisServersCase):
         self.assertNotIn("keys left out", said)
 
     def test_node_of_this_store(self) -> None:
-        """It is read like a Redis Cluster if it has groups."""
+        """An import reads a machine with groups as it reads a Redis Cluster."""
         old, self.name = free_names(2)
         [source] = self.prepare_nodes([old])
         self.nodes[0].settings["KVS_GROUPS"] = "2"
@@ -236,7 +241,10 @@ class MovingTests(CommandCase, RedisServersCase):
             self.assertIn(words, self.fails(bad, status=status))
 
     def test_client_certificate_and_other_name(self) -> None:
-        """Redis asks for one by default, and its own often lacks the host's name."""
+        """
+        An import can present a client certificate, which Redis demands by default, and
+        can accept a server certificate that lacks the host's name.
+        """
         self.begin()
         files = write_certificate(Path(self.directory), trustme.CA(), "redis.example")
         cert, key, ca = (files[f"KVS_TLS_{name}"] for name in ("CERT", "KEY", "CA"))
@@ -298,7 +306,7 @@ class MovingTests(CommandCase, RedisServersCase):
         self.kvs("import", "-", text=whole)
 
     def test_consul_and_etcd(self) -> None:
-        """From a file, or from a pipe."""
+        """Exports of Consul and etcd are imported, from a file or from a pipe."""
         self.begin()
         self.kvs("import", str(EXPORTS / "consul.json"), status=5)
         self.kvs("import", "-", text=(EXPORTS / "etcd.json").read_bytes(), status=5)

@@ -12,7 +12,10 @@ class UpgradeTests(ProcessCase):
     """Three nodes that were started without an auth file."""
 
     def test_upgrade(self) -> None:
-        """It stays open until it has an auth file, and then never opens again."""
+        """
+        An upgraded cluster asks for no tokens until it has an auth file.  From then on,
+        its nodes refuse to start without the file.
+        """
         names = free_names(3)
         self.cluster(names, 3)
         self.assertEqual(put(names[0], "key", "value").status, 201)

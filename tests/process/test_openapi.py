@@ -54,7 +54,10 @@ class GeneratedClientTests(ProcessCase):
     """A client that a program has written from the description."""
 
     def test_it_reads_and_writes(self) -> None:
-        """It has all that clients need to write keys, also under conditions."""
+        """
+        A client generated from the description can read, list and write keys, also with
+        conditions and in batches.
+        """
         [name] = free_names(1)
         self.cluster([name], 1)
         place = self.directory / "generated"

@@ -88,7 +88,7 @@ class SourceTests(SynchronousTestCase):
         self.assertEqual(self.run_with(first + (is_set + wrong) * 2), (0, said))
 
     def test_refusal_of_all_keys(self) -> None:
-        """It ends the import, where one of a single key does not."""
+        """An error such as BUSY ends the import, unlike an error about a single key."""
         said = self.run_with(UNTIL_VALUES + b"-BUSY Redis is busy\r\n")[1]
         self.assertIn("refuses SMEMBERS: BUSY", said)
 
@@ -119,7 +119,10 @@ class SourceTests(SynchronousTestCase):
         self.assertIn("have moved; import again", said)
 
     def test_huge_reply(self) -> None:
-        """It is not kept: the next key follows, and then the set is scanned."""
+        """
+        The import drops a reply over the limit, reads the next key, and then scans the
+        large set.
+        """
         self.patch(redis_connection, "REPLY_BYTES_MAX", 1000)
         huge = b"*2\r\n%b%b:-1\r\n" % (bulk(b"x" * 200_000), bulk(b"y"))
         scanned = b":2\r\n:-1\r\n*2\r\n%b*1\r\n%b" % (bulk(b"0"), bulk(b"y"))
@@ -141,7 +144,7 @@ class SourceTests(SynchronousTestCase):
             self.assertIn(words, self.run_with(replies, stalls=True)[1])
 
     def test_urls(self) -> None:
-        """They are those of redis-cli; no error shows the password."""
+        """URLs have the form of redis-cli, and no error shows the password."""
         self.assertEqual(
             parse_url("rediss://ann:a%2Fb@[::1]:7/3"),
             ("::1", 7, True, (b"ann", b"a/b"), 3),

@@ -77,7 +77,9 @@ class SingleTests(ReleasedCase):
         self.assertEqual(bypassed, {(ABSENT,)})
 
     def test_assumed_version(self) -> None:
-        """Its store has newer types than its format; the last release can open it."""
+        """
+        The last release can still open a store that has newer types than its format.
+        """
         for node, replies in self.open(ASSUMING):
             self.start_released(node)
             wait_ready(node)
@@ -85,7 +87,7 @@ class SingleTests(ReleasedCase):
             node.stop()
 
     def test_without_view(self) -> None:
-        """Its store, which 0.8.0 has left in format 9, gets the newest format."""
+        """A node without a view upgrades the store that 0.8.0 has left in format 9."""
         formats = {
             run_sql(node.data, "PRAGMA user_version")[0]
             for node, _ in self.open(WITHOUT_VIEW)
@@ -93,7 +95,9 @@ class SingleTests(ReleasedCase):
         self.assertEqual(formats, {(STORE_FORMAT,)})
 
     def test_link(self) -> None:
-        """It goes on without a hold, and sends once what has waited at either end."""
+        """
+        An updated link needs no choice, and sends once what has waited at either end.
+        """
         judged = 0
         for packed in sorted(PROJECT.glob("tests/releases/*/singles.tar.xz")):
             place = self.directory / packed.parent.name

@@ -250,7 +250,7 @@ class LogTests(ProcessCase):
             self.assertIn("Main loop terminated.", [s["message"] for s in said])
 
     def test_level(self) -> None:
-        """What is below the level that was asked for is not there."""
+        """Events below ``KVS_LOG_LEVEL`` are not logged."""
         for command in (TWISTD, TWIST):
             node = self.node(command=command, KVS_LISTEN="tcp:0", KVS_LOG_LEVEL="warn")
             node.log.unlink(missing_ok=True)
@@ -271,7 +271,7 @@ class DaemonTests(ProcessCase):
     """Nodes that go to the background, as twistd does unless told otherwise."""
 
     def test_daemon_stores_and_stops(self) -> None:
-        """It answers, keeps its data, and ends on a signal."""
+        """A daemon answers, keeps its data across a restart, and ends on SIGTERM."""
         [name] = free_names(1)
         for status in (201, 200):
             self.assertEqual(self.start(name, "node").returncode, 0)
@@ -313,7 +313,10 @@ class HangupTests(ProcessCase):
     """SIGHUP, as logrotate and systemctl send it, or a terminal that is closed."""
 
     def test_the_node_goes_on(self) -> None:
-        """It ends no node, also while that starts or stops; files are read again."""
+        """
+        SIGHUP makes a node read its files again.  It never ends the node, not even
+        during the start or the stop.
+        """
         for command in (TWISTD, TWIST, SERVE):
             [name] = free_names(1)
             auth = self.directory / f"{name}.auth"

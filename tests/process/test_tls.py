@@ -213,7 +213,10 @@ class TlsTests(ProcessCase):
         wait_until("it says so", partial(says, node, "the new TLS files are in use"))
 
     def test_a_certificate_that_is_valid_later(self) -> None:
-        """It is in use as soon as it is valid, though its files do not change again."""
+        """
+        A node switches to a certificate as soon as it becomes valid, although the files
+        do not change again.
+        """
         [name] = free_names(1)
         node = self.secured(name, [name])
         start_all([node])

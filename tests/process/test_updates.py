@@ -212,7 +212,9 @@ class UpdateTests(ReleasedCase):
         self.assertEqual([one[1] for one in pending], items[BACKLOG::2])
 
     def test_large_commands(self) -> None:
-        """They work at the nodes of both releases, whichever is the primary."""
+        """
+        Large commands work at the nodes of both releases, whichever is the primary.
+        """
         names = [b"%d" % number for number in range(12_000)]
         pairs = [word for name in names for word in (name, name)]
         starts = self.start_released, self.start_current
@@ -269,7 +271,10 @@ class UpdateTests(ReleasedCase):
         self.assert_all_well()
 
     def test_with_early_answers_and_majority_keys(self) -> None:
-        """Both keep working while the primary and the voters are of either release."""
+        """
+        Early answers and majority keys keep working while the primary and the voters
+        run either release.
+        """
         for node in self.nodes:
             node.settings["KVS_REDIS_COMMIT_MS"] = "50"
             node.settings["KVS_MAJORITY_KEYS"] = "pushed,zset"
@@ -281,7 +286,10 @@ class UpdateTests(ReleasedCase):
         self.assert_all_well()
 
     def test_a_new_cluster_with_the_last_release(self) -> None:
-        """It uses the newest version until a member starts with the older program."""
+        """
+        A new cluster uses the newest protocol until a member starts with the last
+        release.
+        """
         *new, older = self.nodes
         self.start_current(*new)
         for node in new:
@@ -295,7 +303,10 @@ class UpdateTests(ReleasedCase):
         self.wait_for_value("v")
 
     def test_a_new_node_that_was_cut_off(self) -> None:
-        """Its writes reach the last release, which can take its place, too."""
+        """
+        The writes of a new node that ran alone reach the members with the last release.
+        That release can then replace the node, on an empty directory.
+        """
         first, *older = self.nodes
         self.begin(self.start_released)
         wait_until("the cluster is complete", lambda: self.uses(PROTOCOL_MIN))
@@ -314,7 +325,10 @@ class UpdateTests(ReleasedCase):
         self.wait_for_value("v")
 
     def test_a_node_without_a_view_joins_the_last_release(self) -> None:
-        """It has the newest format and early answers before, and keeps its data."""
+        """
+        The node keeps its data, although it used the newest format and early answers
+        before it joined.
+        """
         *older, alone = self.nodes
         for node in older:
             node.settings["VIEW"] = ",".join(self.names[:-1])
@@ -334,7 +348,7 @@ class UpdateTests(ReleasedCase):
         self.wait_for_value("v")
 
     def test_a_new_cluster_without_its_last_member(self) -> None:
-        """It gives early answers, and its stores have the newest format."""
+        """The cluster gives early answers, and its stores have the newest format."""
         first, second, *_ = self.nodes
         for node in first, second:
             node.settings["KVS_REDIS_COMMIT_MS"] = "50"
@@ -372,7 +386,7 @@ class UpdateTests(ReleasedCase):
         )
 
     def test_to_a_release_with_a_new_message(self) -> None:
-        """It is sent when the last node is updated, and never to an older one."""
+        """Nodes send a new kind of message only after the last one is updated."""
         self.begin(self.start_current)
         agreed = f"now uses protocol version {PROTOCOL_VERSION}"
         wait_until("all agree", lambda: all(agreed in n.log_text for n in self.nodes))

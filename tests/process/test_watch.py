@@ -80,7 +80,9 @@ class AbsentReaderTests(ProcessCase):
         )
 
     def test_reader_returns(self) -> None:
-        """It gets a reset only if the nodes have forgotten deletions that it missed."""
+        """
+        A reader gets a reset only if the nodes have forgotten deletes that it missed.
+        """
         names = free_names(3)
         self.cluster(names, 3)
         keys = [f"k{number:05}" for number in range(KEYS)]
@@ -108,7 +110,7 @@ class ManyReadersTests(ProcessCase):
     """As many readers as a node accepts, while clients write."""
 
     def test_thousand_readers(self) -> None:
-        """Each gets every key's last state, and costs little while nothing happens."""
+        """Each reader gets every key's last state, and an idle reader costs little."""
         names = free_names(3)
         self.cluster(names, 3)
         pid = self.named(names[1]).pid

@@ -22,7 +22,10 @@ class AnnouncingTests(SynchronousTestCase):
     """Only an address at which the node is known to listen is told."""
 
     def test_default(self) -> None:
-        """It is the node's IP address with the Redis port, if the port is there."""
+        """
+        A node announces its IP address with the Redis port, if that port listens on
+        this address.
+        """
         for me, endpoint, name in (
             ("10.0.0.1:80", "tcp:6379:backlog=1024", "10.0.0.1:6379"),
             ("10.0.0.1:80", "tcp:6379:50", "10.0.0.1:6379"),

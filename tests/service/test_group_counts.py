@@ -62,7 +62,10 @@ class DisagreementTests(MachinesCase):
         self.assertEqual(others_of(other), {})
 
     def test_two_with_groups(self) -> None:
-        """They notice it although their groups reach each other's ports."""
+        """
+        Two machines notice their different numbers of groups, although their groups
+        reach each other's ports.
+        """
         one, other = (self.machine(groups, VIEW=VIEW, K="2") for groups in (2, 4))
         self.network.advance(NOTICED_S)
         self.assertEqual([others_of(one), others_of(other)], [{OTHER: 4}, {ONE: 2}])
@@ -142,7 +145,9 @@ class QuestionTests(MachinesCase):
         return self.successResultOf(asked)
 
     def test_other_programs(self) -> None:
-        """What is no node has no number, also if its answer does not end."""
+        """
+        A program that is not a node yields no number, even if its answer never ends.
+        """
         for answer in b"HTTP/1.0 200 OK\r\n\r\nhello", b"\xff" * 100_000:
 
             class Other(Protocol):
@@ -156,7 +161,9 @@ class QuestionTests(MachinesCase):
             self.assertIsNone(self.count_at(ONE))
 
     def test_tls(self) -> None:
-        """It is asked over TLS; in plain text only where peers may be."""
+        """
+        A node asks for the number over TLS, and in plain text only if TLS is optional.
+        """
         directory = Path(self.mktemp())
         directory.mkdir()
         files = write_certificate(directory, trustme.CA())

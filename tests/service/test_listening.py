@@ -27,7 +27,9 @@ class ListeningTests(SynchronousTestCase):
     """Endpoints that the operator chose, and those of a node by default."""
 
     def test_endpoints(self) -> None:
-        """Loopback where the node is on loopback, else all addresses."""
+        """
+        A node with a loopback name listens on loopback, any other on all addresses.
+        """
         endpoints = {
             "127.0.0.1:8081": "tcp:8081:interface=127.0.0.1",
             "127.0.0.2:80": "tcp:80:interface=127.0.0.2",
@@ -110,7 +112,7 @@ class AddressTests(SynchronousTestCase):
             self.assertEqual(where({"KVS_LISTEN": http}), (checked, 81))
 
     def test_a_port_alone(self) -> None:
-        """It opens no more addresses than the node does by default."""
+        """A bare port number listens on the node's default addresses, and no others."""
         self.assertEqual(self.redis("81", IPPORT="10.0.0.1:80"), endpoint("", 81))
         local = self.redis("81", IPPORT="127.0.0.2:80")
         self.assertEqual(local, endpoint("127.0.0.2", 81))

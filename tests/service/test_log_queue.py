@@ -85,12 +85,14 @@ class QueueTests(SynchronousTestCase):
         self.assertEqual(self.read(), ["first", notice, *errors[5:], *lines[90:]])
 
     def test_a_line_longer_than_the_queue(self) -> None:
-        """It is written whole."""
+        """Such a line is written whole."""
         self.log.info("x" * 100)
         self.assertEqual(self.read(), ["x" * 100])
 
     def test_a_log_that_fails(self) -> None:
-        """Its lines are counted, and reported when it works again."""
+        """
+        Lost lines are counted, and their number is logged when the log works again.
+        """
         self.fails = True
         self.say(3)
         self.read()
@@ -100,7 +102,10 @@ class QueueTests(SynchronousTestCase):
         self.assertEqual(self.written, ["5 log lines were dropped", "next"])
 
     def test_the_end_of_a_process(self) -> None:
-        """It does not wait for good, and its errors and last lines go first."""
+        """
+        A process does not wait for a blocked log for ever.  Errors and the last lines
+        are kept before others.
+        """
         self.limit_finish(0.01, 0.02)
         self.block()
         self.log.critical("why")

@@ -92,14 +92,16 @@ class TextTests(LogCase):
     """Lines for people."""
 
     def test_a_line(self) -> None:
-        """Time, level, who says it, what."""
+        """A line has the time, the level, the logger's name and the message."""
         self.logger().warn("{peer} is slow", peer="a:1")
         [line] = self.lines
         self.assertRegex(line, r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d[+-]\d{4} ")
         self.assertEqual(line.split(" ", 1)[1], "warn     tests.log: a:1 is slow")
 
     def test_nothing_said_makes_another_line(self) -> None:
-        """What others have a say in cannot be taken for an event of its own."""
+        """
+        Control characters are escaped, so that a client's text cannot forge a line.
+        """
         self.logger().info("{said}", said="x\n2026-01-01 fake\r\x1b[2J\x00")
         [line] = self.lines
         self.assertIn(r"x\n2026-01-01 fake\r\x1b[2J\x00", line)
@@ -107,7 +109,7 @@ class TextTests(LogCase):
         self.assertIn("\\x9b31mred\\x85\\u2028\\u2029\u00e9", self.lines[1])
 
     def test_nor_does_a_traceback(self) -> None:
-        """What an error says is escaped there, too, line by line."""
+        """Control characters in a traceback are escaped, too."""
         try:
             raise OSError("\x1b[31mred\rgone")
         except OSError:
@@ -130,7 +132,7 @@ class TextTests(LogCase):
             self.assertIn(said, path.read_text(encoding))
 
     def test_a_failure(self) -> None:
-        """Its traceback follows, indented."""
+        """The traceback follows the message, indented."""
         self.logger().failure("cannot {do}", failure=failure(), do="write")
         first, *rest = self.lines
         self.assertIn("critical tests.log: cannot write: OSError: no", first)
@@ -149,7 +151,7 @@ class JsonTests(LogCase):
     """Lines for machines."""
 
     def test_an_event(self) -> None:
-        """Message and fields, in one line; the time is UTC."""
+        """An event is one line with its message and fields, and its time is in UTC."""
         self.logger("json").info(
             "{peer}:\n{n} of {part}, {who}", peer="\u00e9", n=3, part=0.5, who=self
         )
@@ -163,7 +165,7 @@ class JsonTests(LogCase):
         )
 
     def test_a_failure(self) -> None:
-        """Its traceback is in the same line."""
+        """The traceback is a field in the same line of JSON."""
         self.logger("json").failure("cannot {do}", failure=failure(), do="write")
         said = self.only()
         self.assertEqual(said["level"], "critical")
@@ -207,7 +209,7 @@ class LevelTests(LogCase):
         self.assertEqual(len(self.lines), 1)
 
     def test_first_lines_of_twistd(self) -> None:
-        """They are shown only at level debug; other lines of these loggers stay."""
+        """The first lines of twistd appear only at level debug; its others stay."""
         for level, lines in (("info", 1), ("debug", 3)):
             self.out = io.StringIO()
             style = LogStyle(level=level)
@@ -285,7 +287,7 @@ class DestinationTests(SynchronousTestCase):
         self.assertEqual(path.read_text().count("\n"), 1)
 
     def test_a_file_that_was_renamed(self) -> None:
-        """SIGHUP begins a new one, as logrotate expects."""
+        """SIGHUP begins a new log file, as logrotate expects."""
         path = Path(self.mktemp())
         observer = self.find({"nodaemon": False, "logfile": str(path)})
         assert observer is not None
@@ -305,7 +307,7 @@ class DestinationTests(SynchronousTestCase):
         self.assertEqual(old.read_text().count("\n"), 2)
 
     def test_a_daemon_on_standard_output(self) -> None:
-        """That is for twistd to refuse, in its own words."""
+        """No observer is made, so that twistd refuses this with its own message."""
         self.assertIsNone(self.find({"nodaemon": False, "logfile": "-"}))
 
     def test_syslog(self) -> None:

@@ -49,7 +49,10 @@ class SecretFileTests(SynchronousTestCase):
             self.assertEqual(self.start("real\r\n".encode("utf-16"), b"real"), "")
 
     def test_headings_in_other_styles(self) -> None:
-        """They are comments, too; text that may be a passphrase gets a warning."""
+        """
+        Headings such as ``[cluster]`` are comments, too.  Text that may be a passphrase
+        counts as a secret, with a warning.
+        """
         rules = "\u2500" * 12, "== ours ==", "===the-shop===", "-- ours"
         for line in (*rules, "[cluster]", "/* old */", "<!-- old -->"):
             self.assertEqual(self.start(f"{line}\nreal".encode(), b"real"), "")
@@ -79,7 +82,10 @@ class SecretFileTests(SynchronousTestCase):
             self.assertEqual(self.start(content, b"real", b"a1" * 16), "")
 
     def test_heading(self) -> None:
-        """It is accepted at one more start, for the members that still sign with it."""
+        """
+        A comment that once served as the secret is accepted for one more start, since
+        other members may still sign with it.
+        """
         self.open_store(Secrets([b"# ours"]))
         said = self.start(b"# ours\nreal\n#old\n", b"real", b"# ours")
         self.assertRegex(said, "signed with line 1, a comment.*restart it once more")

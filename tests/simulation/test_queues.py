@@ -45,7 +45,9 @@ class QueueHistoryTests(SynchronousTestCase):
     """The mode runs, and excuses nothing without a reason."""
 
     def test_the_command(self) -> None:
-        """It can be combined with all other modes, and a report says so."""
+        """
+        ``--queues`` combines with all other modes, and the report names the flags.
+        """
         flags = " ".join(f"--{name}" for name in MODES)
         status, output = ask("--runs", "1", "--seed", "1", *flags.split())
         self.assertEqual(status, 0, output)
@@ -117,7 +119,10 @@ class DuplicateTests(SynchronousTestCase):
         return True
 
     def test_a_later_cut(self) -> None:
-        """It is an excuse only while a node concerned could not have the pop."""
+        """
+        A later cut excuses a second pop only while one of the two nodes could not have
+        the first pop.
+        """
         for cause, node, expected in (
             (Cause.SLOW_DISK, "b", [1, 8]),
             (Cause.FULL_DISK, "a", [1, 8, 20]),

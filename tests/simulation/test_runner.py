@@ -64,7 +64,10 @@ class RestTests(SynchronousTestCase):
     """The check that a cluster at rest compacts what was deleted."""
 
     def test_a_value_may_expire_after_it(self) -> None:
-        """Its seal is not taken for one that is never dropped."""
+        """
+        The seal of a value that expires after the final comparison is not reported as
+        one that is never dropped.
+        """
         simulation = Simulation(nodes=2, k=2, keys=3)
         compare = simulation.demand_converged
 
@@ -86,7 +89,7 @@ class SuccessionTests(SynchronousTestCase):
     """The check that successors have the data of the replicas."""
 
     def test_a_suspended_replica_is_not_waited_for(self) -> None:
-        """Its successor may serve without its last write."""
+        """The successor of a suspended replica may serve without its last write."""
         history = list(
             parse("put node=n0; kill node=n1; advance milliseconds=2000; start node=n1")
         )
@@ -99,7 +102,7 @@ class DrawTests(SynchronousTestCase):
     """What a seed decides."""
 
     def test_a_seed_is_a_plan(self) -> None:
-        """The same seed draws the same run, another one another."""
+        """The same seed draws the same plan, and another seed draws a different one."""
         self.assertEqual(draw(7), draw(7))
         self.assertNotEqual(draw(7), draw(8))
 
@@ -113,7 +116,7 @@ class DrawTests(SynchronousTestCase):
         self.assertEqual({draw(seed, (), ()).faults for seed in range(30)}, {()})
 
     def test_a_planned_fault_has_its_operation(self) -> None:
-        """What is planned is also drawn, at least once."""
+        """Each fault of a plan occurs at least once in its history."""
         for seed in range(200):
             plan = draw(seed)
             names = {op[0] for op in plan.history}
@@ -158,7 +161,7 @@ class FaultTests(SynchronousTestCase):
     """A fault that is planned happens."""
 
     def test_each_fault_alone_happens(self) -> None:
-        """In the shortest run for which it was drawn, and the run ends well."""
+        """Each fault happens in the shortest run drawn for it, and that run passes."""
         for name, fault in FAULTS.items():
             plans = [draw(seed, ["plain"], [name]) for seed in range(10)]
             drawn = [plan for plan in plans if name in plan.faults]
@@ -209,7 +212,9 @@ class CheckerTests(SynchronousTestCase):
         return str(raised.exception.checker)
 
     def test_a_lost_write(self) -> None:
-        """An acknowledged write whose disks go behind the back of all is missed."""
+        """
+        The checkers report the loss of acknowledged writes when all disks are erased.
+        """
         simulation = Simulation(nodes=3)
         for op in parse("write_at_all_nodes; advance milliseconds=1000"):
             simulation.step(op)
@@ -271,7 +276,9 @@ class ShrinkTests(SynchronousTestCase):
         self.assertEqual(shrink(plan, "sessions", ShrinkBudget(math.inf)), plan)
 
     def test_a_violation_is_told_with_all_that_is_needed(self) -> None:
-        """Seed, checker, history, trace, and the command that shows it again."""
+        """
+        A report has the seed, the checker, the history, and the command to replay it.
+        """
         order = RunOptions(seed=3, runs=1, faults=("loss", "views"))
         plan: Plan = draw(3, ["merging"], order.faults)
         broken = FailedHistory(plan, "sessions", "something is wrong")
@@ -392,7 +399,7 @@ class CommandTests(SynchronousTestCase):
     """What users call."""
 
     def test_tells_what_was_run(self) -> None:
-        """The seed first, then what has happened."""
+        """The command prints the seed first, and then what has happened."""
         status, output = ask("--runs", "2", "--seed", "5", "--plain")
         self.assertEqual(status, 0, output)
         self.assertEqual(output.splitlines()[0], "seed 5")
@@ -409,7 +416,9 @@ class CommandTests(SynchronousTestCase):
         self.assertEqual(ask("--min-judged", "101")[0], 2)
 
     def test_a_search_can_go_on(self) -> None:
-        """It names the seed of each history that breaks a promise."""
+        """
+        A search that keeps going names the seed of each history that breaks a promise.
+        """
 
         def fail(plan: Plan) -> NoReturn:
             raise Violation("sessions", "wrong")
@@ -436,7 +445,7 @@ class CommandTests(SynchronousTestCase):
         self.assertEqual(ask("--only", "loss", "--no-faults")[0], 2)
 
     def test_processes_end_with_the_one_that_started_them(self) -> None:
-        """Also if that one is killed, so that it cannot end them."""
+        """Worker processes end even if their parent is killed and cannot end them."""
         environ = {**os.environ, "PYTHONPATH": ROOT}
         # It ends when all who write to the pipe have.
         subprocess.run(
@@ -448,7 +457,7 @@ class CommandTests(SynchronousTestCase):
         )
 
     def test_histories_are_freed(self) -> None:
-        """Their disks keep files open."""
+        """No node outlives its history, since its disk would keep files open."""
         environ = {**os.environ, "PYTHONPATH": ROOT}
         command = [sys.executable, "-c", COUNTING_NODES]
         self.assertEqual(
@@ -472,7 +481,9 @@ class CommandTests(SynchronousTestCase):
         self.assertEqual(len(traces), 1, traces)
 
     def test_a_trace_goes_to_a_file(self) -> None:
-        """Only where a promise was broken: else there is none."""
+        """
+        A run that breaks no promise leaves no trace file, and a bad path is refused.
+        """
         path = Path(self.mktemp())
         words = ("--seed", "1", "--plain", "--no-faults", "--trace")
         self.assertEqual(ask("--runs", "2", *words, str(path))[0], 0)
@@ -487,7 +498,7 @@ class CommandTests(SynchronousTestCase):
         self.assertIn("No such file", output)
 
     def test_an_interrupted_run_says_so(self) -> None:
-        """It reports the histories so far, and no broken promise."""
+        """After Ctrl-C, a run reports the histories so far, and no broken promise."""
         self.patch(runner, "BATCH", 1)
         told: list[str] = []
         self.patch(runner, "PROGRESS_EVERY_S", 0)

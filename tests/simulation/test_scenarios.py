@@ -13,7 +13,7 @@ from twisted_kvs.simulation.testbed import OPERATIONS
 
 @slow
 class ScenarioTests(SynchronousTestCase):
-    """Each runs under all checkers."""
+    """Each scenario runs under all checkers."""
 
     def play(self, node: int, *, nodes: int, k: int, settings: str) -> None:
         for name, method in OPERATIONS.items():
@@ -22,11 +22,14 @@ class ScenarioTests(SynchronousTestCase):
                 run(Plan(seed=1, nodes=nodes, k=k, settings=settings, history=history))
 
     def test_with_proxies(self) -> None:
-        """No promise is broken if they begin at the primary."""
+        """No scenario breaks a promise if it begins at the primary."""
         self.play(0, nodes=4, k=2, settings="brisk")
 
     def test_with_small_limits(self) -> None:
-        """Nor if they begin at another replica, and deltas come in parts."""
+        """
+        No scenario breaks a promise if it begins at another replica and deltas come in
+        parts.
+        """
         self.play(1, nodes=3, k=2, settings="small limits")
 
 

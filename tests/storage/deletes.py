@@ -77,7 +77,9 @@ class DeletesContract(StorageCase):
         snapshot.close()
 
     def test_a_listing_does_not_look_at_everything_in_one_turn(self) -> None:
-        """Where a full join has doomed much that is not removed yet."""
+        """
+        A listing takes many turns to pass the versions that a full join has doomed.
+        """
         self.put(*run_of(A, range(1, 101)))
         live = [(A, 50), (B, 1)]
         self.join_fully(1, [version(B, 1, "b")], claim={A: 100, B: 1}, live=live)
@@ -88,7 +90,7 @@ class DeletesContract(StorageCase):
         snapshot.close()
 
     def test_a_list_can_begin_anew(self) -> None:
-        """Only the last one counts, also after a restart."""
+        """Only the last list of live dots counts, also after a restart."""
         self.put(*run_of(A, range(1, 4)))
         vv, live = {A: 3, B: 1}, [(A, 2), (B, 1)]
         self.finish(self.commits.part(1, [version(B, 1, "b")], [(A, 1)]))
@@ -108,7 +110,7 @@ class DeletesContract(StorageCase):
     # Retired actors.
 
     def test_who_is_retired_comes_back(self) -> None:
-        """As the last commit had it, whether that changed it or not."""
+        """A restart finds the retired actors as the last commit had them."""
         some = NO_RETIRED.retire({A: 1})
         logs = [one.encode() for one in (NO_RETIRED, some, some, some.retire({A: 2}))]
         for n, known in enumerate(logs, 1):
@@ -202,7 +204,7 @@ class DeletesContract(StorageCase):
         self.assertCountEqual([one.key for one in self.visible()], ["k1", "deleted"])
 
     def test_seals_of_unusual_keys(self) -> None:
-        """They are read together, and no byte of them stays in the store's size."""
+        """Seals of keys with odd bytes are read together, and leave no size behind."""
         keys = ["a", "a\0b", "\0", "1", "01", '"\\', "é😀"]
         seals = [tombstone(A, n, key, seal=True) for n, key in enumerate(keys, 1)]
         # Only the second commit can use the write buffer.
@@ -301,7 +303,10 @@ class DeletesContract(StorageCase):
     # What is to be settled.
 
     def test_uncompacted_are_pasts_and_tombstones(self) -> None:
-        """Found is what has a past or is deleted, as far as asked for, and no more."""
+        """
+        ``uncompacted`` finds the keys with a past or a tombstone, up to the given
+        vector.
+        """
         self.put(
             version(A, 1, "plain"),
             version(A, 2, "past", past={B: 1}),
@@ -348,7 +353,9 @@ class DeletesContract(StorageCase):
         )
 
     def test_uncompacted_go_on_in_the_face_of_commits(self) -> None:
-        """What comes after a place is found, whatever is written in between."""
+        """
+        A search finds all keys after its cursor, whatever is written between its parts.
+        """
         self.put(*(version(A, n, f"{n}", past={C: 1}) for n in range(1, 5)))
         ask = {A: 9, B: 9}
         first, cursor = self.storage.uncompacted(
@@ -415,7 +422,7 @@ class DeletesContract(StorageCase):
     # Full joins.
 
     def test_live_leaves_out_what_was_listed(self) -> None:
-        """So a new snapshot can continue the list of one that was closed."""
+        """A new snapshot can continue the list of a snapshot that was closed."""
         self.put(*run_of(A, range(1, 4)), *run_of(B, [5, 6]))
         snapshot = self.storage.snapshot()
         found = snapshot.live(START, dots_max=9, listed={A: 2})
@@ -423,7 +430,10 @@ class DeletesContract(StorageCase):
         snapshot.close()
 
     def test_full_join_leaves_what_is_live(self) -> None:
-        """What the sender no longer has goes; what it did not know stays (R10)."""
+        """
+        A full join removes the versions that the sender knew and has dropped, and keeps
+        those that it did not know.
+        """
         for slice_ in (1, 2, 100):
             self.finish(self.commits.of(forget_all=True))
             self.put(*run_of(A, range(1, 6)), *run_of(B, range(1, 4)))

@@ -41,7 +41,9 @@ class AgreementTests(SynchronousTestCase):
     def test_store_agrees_on_small_commits(
         self, steps: list[tuple[str, str, int, bool]]
     ) -> None:
-        """It does not matter when the database gets the commits of the log."""
+        """
+        The store agrees with the model, whenever the database gets the log's commits.
+        """
         self.patch(writing, "ROWS_MAX", 4)
         self.agree(steps)
 

@@ -82,7 +82,9 @@ class FaultsTests(SqliteCase):
         return done.stderr
 
     def test_a_new_secret(self) -> None:
-        """It is recorded as soon as there is space."""
+        """
+        A store opens on a full disk, and records a new secret once there is space.
+        """
         self.close()
         self.fingerprints = "f2", "f1"
         self.storage = self.in_directory(CallersThread())
@@ -99,7 +101,7 @@ class FaultsTests(SqliteCase):
         (self.path / "kvs.sqlite-shm").unlink()
 
     def test_a_new_store_without_space(self) -> None:
-        """It is not made, and the line says why."""
+        """A new store is refused on a full disk, and the error says why."""
         self.close()
         self.path = Path(self.mktemp())
         with self.file_size_limit(10):
@@ -139,7 +141,7 @@ class FaultsTests(SqliteCase):
         self.assertEqual(self.told, [])
 
     def test_a_start_waits_for_a_lock(self) -> None:
-        """Also if the other program has locked it for readers."""
+        """A start waits for another program's lock, even one that keeps readers out."""
         self.close()
         other = apsw.Connection(str(self.path / "kvs.sqlite"))
         other.execute("PRAGMA locking_mode = EXCLUSIVE")

@@ -126,7 +126,7 @@ class FileTests(LogCase):
         self.assertIn(LOG_FILE, str(self.assertRaises(StoreRefused, self.found)))
 
     def test_early_answers_of_a_release(self) -> None:
-        """Those of 0.8.0 stay in the log until the first commit, which stores them."""
+        """Early answers of 0.8.0 stay in the log until the first commit stores them."""
         record = LogRecord(0, 0, False, encode_record(early(1)))
         self.log.path.write_bytes(record.encode(magic_of("store"))[0])
         self.log = self.opened()
@@ -151,7 +151,9 @@ class FileTests(LogCase):
         self.assertEqual(synced, [self.place])
 
     def test_failed_sync(self) -> None:
-        """It is never taken for a full disk: the commit may be durable."""
+        """
+        A failed sync is never taken for a full disk, as the commit may be durable.
+        """
 
         def fail(descriptor: int) -> None:
             raise OSError(errno.ENOSPC, "no space")
@@ -160,7 +162,10 @@ class FileTests(LogCase):
         self.assertRaises(StoreRefused, self.log.append_commit, body(1))
 
     def test_progress_after_the_sync(self) -> None:
-        """Else a power cut that tears an unacknowledged commit would be damage."""
+        """
+        The progress file names a commit only after its sync.  Otherwise a power cut
+        that tears an unacknowledged commit would look like damage.
+        """
         named: list[int] = []
 
         def look(descriptor: int) -> None:
@@ -172,7 +177,7 @@ class FileTests(LogCase):
         self.assertEqual(named, [0, 1])
 
     def test_torn_record_is_erased(self) -> None:
-        """It may have a value that was deleted later."""
+        """A torn record is erased, since it may hold a value that was deleted later."""
         self.log.append_commit(body(1))
         self.log.path.write_bytes(b"torn" + self.log.path.read_bytes()[4:])
         self.opened().stored(0)

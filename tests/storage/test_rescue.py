@@ -139,7 +139,9 @@ class RescueTests(FilesCase):
         self.assertIn("the writes since that backup are lost", result.output)
 
     def test_member_of_a_cluster(self) -> None:
-        """Its peers may have all writes, so the rescue needs --force."""
+        """
+        The rescue of a member needs ``--force``, since its peers may have all writes.
+        """
         entries = {name: Member(1, True, (1, 0)) for name in (NAME, Name("peer:8080"))}
         self.patch(commits, "MEMBERSHIP", replace(commits.MEMBERSHIP, entries=entries))
         self.write_numbered(5)
@@ -157,7 +159,7 @@ class RescueTests(FilesCase):
         self.assertEqual((result.exit_code, self.files()), (0, before))
 
     def test_running_node(self) -> None:
-        """Its directory is left alone."""
+        """The rescue refuses the directory of a running node."""
         result = rescue(self.path)
         self.assertEqual(result.exit_code, 3)
         self.assertIn("in use by another process", result.output)

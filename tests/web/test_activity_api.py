@@ -50,7 +50,9 @@ class ActivityTests(MetricsCase):
         self.assertEqual(found, [(SAMPLE_S, 1.5, 0.5, 0.5), (0, 0, 0, 0)])
 
     def test_lag(self) -> None:
-        """It is that of the slowest replica, and still shows after the partition."""
+        """
+        A sample has the lag of the slowest replica, and keeps it after the partition.
+        """
         self.open()
         self.step()
         self.cluster.network.partition(self.names[:2], self.names[2:])

@@ -202,7 +202,10 @@ class LawTests(BackupCase):
     def test_values_that_merge_return_and_count_once(
         self, content: dict[str, list[Any]], exports: int, imports: int
     ) -> None:
-        """Also after a second import, and after two on both sides of a partition."""
+        """
+        An import restores CRDT values exactly, also if it is repeated, and if it runs
+        on both sides of a partition.
+        """
         self.write_apart(content)
         saved, backup = self.shown(REPLICA, content), self.export(exports)
         self.begin()
@@ -381,7 +384,9 @@ class SizeTests(BackupCase):
     """The largest values of Redis clients."""
 
     def test_bytes(self) -> None:
-        """They return although HTTP clients cannot write so many."""
+        """
+        An import restores a binary value that is too long for an HTTP client to write.
+        """
         content = b"\xff" * VALUE_BYTES_MAX
         self.start(1, k=1, value_bytes_max=VALUE_BYTES_MAX)
         self.assertEqual(self.connect().ask("SET", "k", content), "OK")

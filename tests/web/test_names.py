@@ -114,7 +114,7 @@ class DatabaseTests(BackupCase):
         self.assertEqual(list(self.exported(PROXY, "")), keys)
 
     def test_feed(self) -> None:
-        """It has the names of one database, and then their changes at once."""
+        """The feed has the names of one database, and then their changes at once."""
         for at, db in [(REPLICA, 0), (PROXY, 0), (PROXY, 3)]:
             found = self.exported(at, f"db={db}").values()
             self.assertCountEqual(map(name_of, found), ALL)
@@ -137,7 +137,7 @@ class DatabaseTests(BackupCase):
             pieces.close()
 
     def test_batches_and_commands(self) -> None:
-        """They write in any database."""
+        """``/v1/batch`` and ``/v1/commands`` write in any database."""
         odd = b64encode(b"\xfd").decode()
         writes = [
             {"db": 3, "key": "", "deleted": True},

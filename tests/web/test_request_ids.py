@@ -71,7 +71,10 @@ class TokenTests(IdCase):
         self.assertEqual([self.count(at, OTHER) for at in range(4)], [2] * 4)
 
     def test_no_result_without_read(self) -> None:
-        """Not even a token of the same name gets the value that another has taken."""
+        """
+        A token without ``read`` does not get a stored result by repeating the request
+        of another token with the same name.
+        """
         self.client().put(self.names[0], "secret", "hunter2")
         self.assertIn(b"hunter2", self.command(0, SHOP, "GETDEL", "secret").body)
         for at in range(4):

@@ -47,7 +47,7 @@ class LongListTests(KindCase):
         self.assertEqual(lengths, [1202, 1201, 1201])
 
     def test_a_batch(self) -> None:
-        """It replaces lists along with other keys, and wakes a blocked client."""
+        """A batch replaces lists along with other keys, and wakes a blocked client."""
         worker = self.connect(1)
         worker.send("BLPOP", "new", 0)
         self.cluster.advance(0.1)
@@ -89,7 +89,10 @@ class LongListTests(KindCase):
             self.assertEqual(self.ask("XLEN", "s"), 1)
 
     def test_lists_that_have_lost(self) -> None:
-        """A backup restores a short one as hidden, and counts a long one as omitted."""
+        """
+        Of the lists that a concurrent write has beaten, a backup restores a short one
+        as hidden, and counts a long one as omitted.
+        """
         self.apart("RPUSH s a b", "SET s won", f"RPUSH l {'x' * 3000}", "SET l won")
         self.assertEqual(self.exported(PROXY)["l"]["omitted"], 1)
         saved = self.export(PROXY, "all=true&prefix=s")
@@ -149,7 +152,10 @@ class LostAnswerTests(KindCase):
         return str(ran.json["results"][0]).encode()
 
     def test_the_element_returns(self) -> None:
-        """That takes a few seconds, at a replica and at a proxy."""
+        """
+        A popped element returns within seconds if its client has left, at a replica and
+        at a proxy.
+        """
         ask = self.connect().ask
         ask("RPUSH", "q", "a", "b")
         for at in (REPLICA, PROXY):

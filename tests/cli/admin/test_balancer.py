@@ -57,7 +57,7 @@ class MoveTests(_WithKeys):
     """All members answer."""
 
     def test_add_and_remove(self) -> None:
-        """Both show each move, and end when the new replicas have the data."""
+        """Both commands show each move, and end when the new replicas have the data."""
         first, second = self.start(2, k=1)
         new = self.machine(GROUPS)
         added = self.kvs(first, "add", new.name)
@@ -157,7 +157,7 @@ class ObstacleTests(_WithKeys):
         self.assertEqual(held_by(first, second), [4, 4])
 
     def test_a_machine_that_has_just_died(self) -> None:
-        """It is still believed alive, and no move from it is tried."""
+        """``remove`` tries no move from a dead machine that is still believed alive."""
         first, second, dead = self.start(3, k=2)
         dead.stop()
         self.assertIn(dead.name, groups_of(first)[0]["alive"])
@@ -187,7 +187,9 @@ class ObstacleTests(_WithKeys):
         )
 
     def test_the_port_of_a_group(self) -> None:
-        """There a command would change one group only."""
+        """
+        A command is refused at a group's port, where it would change one group only.
+        """
         machine = self.machine(2)
         said = self.kvs(f"{machine.host}:7001", "add", "a:1", status=2).stderr
         self.assertIn(f"ask {machine.name} with --node", said)
@@ -254,7 +256,9 @@ class OneGroupTests(_WithKeys):
         self.assertEqual(self.view_of(new), [new.name])
 
     def test_replica_that_never_serves(self) -> None:
-        """It can itself be removed."""
+        """
+        A new replica that never catches up can be removed, but the old one cannot.
+        """
         [old] = self.nodes(1, k=2)
         self.slow_copies(3600)
         new = self.machine(1, KVS_JOIN=old.name)
@@ -268,7 +272,7 @@ class OneGroupTests(_WithKeys):
         return self.kvs(at, "remove", node.name, status=3).stderr
 
     def test_dead_nodes(self) -> None:
-        """They and proxies can be removed; a live replica only after them."""
+        """Dead nodes and proxies can be removed; a live replica only after the dead."""
         first, second, dead, dead_too, stand_in, proxy = self.nodes(6, k=3)
         dead.stop()
         dead_too.stop()
@@ -279,14 +283,17 @@ class OneGroupTests(_WithKeys):
         self.assertEqual(self.view_of(first), [first.name, stand_in.name])
 
     def test_only_replica_is_dead(self) -> None:
-        """It is removed, with a warning."""
+        """``remove`` removes the dead replica, and warns that keys may be missing."""
         dead, proxy = self.nodes(2, k=1)
         dead.stop()
         said = self.kvs(proxy, "remove", dead.name).stderr
         self.assertIn("no live replica has caught up, so keys may be missing", said)
 
     def test_removed_node_is_asked(self) -> None:
-        """It would take a live member for a dead one, so the command is refused."""
+        """
+        ``remove`` is refused at a removed node, which would take a live member for a
+        dead one.
+        """
         gone, second, third = self.nodes(3, k=1)
         self.kvs(gone, "remove", gone.name)
         said = self.kvs(gone, "remove", second.name, status=2).stderr

@@ -16,7 +16,9 @@ class ComposeTests(SynchronousTestCase):
     """The file for ``compose.yaml``."""
 
     def test_same_lines(self) -> None:
-        """It is the file of ``kvs init``, but for TLS and the addresses."""
+        """
+        Compose has the HAProxy file of ``kvs init``, except for TLS and addresses.
+        """
         ports = {Name(f"10.0.0.{host}:8080"): 6379 for host in range(21, 25)}
         wanted = haproxy_config(ports).decode().replace(TLS_CHECKS, "")
         self.assertIn("fd-hard-limit", wanted)

@@ -60,6 +60,6 @@ class PlanTests(SynchronousTestCase):
             self.assertEqual(rest, moves[len(moves) - len(rest) :])
 
     def test_a_new_machine(self) -> None:
-        """It takes its share from all others, and nothing else moves."""
+        """A new machine takes its share from all others, and nothing else moves."""
         moves = plan([["a", "b", "c", "d"]] * 4, 3)
         self.assertEqual(moves, [(0, "a", "d"), (1, "b", "d"), (2, "c", "d")])

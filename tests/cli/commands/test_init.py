@@ -92,7 +92,10 @@ class InitTests(SynchronousTestCase):
         self.assertIn("resembles paris", self.init("pariss=f"))
 
     def test_libraries(self) -> None:
-        """Their patterns join the given ones, and the same call can be repeated."""
+        """
+        ``--for`` adds the libraries' key patterns to the given ones, and the same call
+        can be repeated.
+        """
         arguments = "--for", "BullMQ, prefect", "--for=django", "--id-keys=n", "a"
         self.init(*arguments)
         self.assertIn("nothing written", self.init(*arguments))
@@ -140,7 +143,10 @@ class InitTests(SynchronousTestCase):
         self.assertEqual(self.node("gitea_8080").settings.id_keys, ("n\\,",))
 
     def test_url(self) -> None:
-        """It names the balancer if one is needed, the CA, and a token without admin."""
+        """
+        The printed Redis URL names the balancer if one is needed, the CA, and a token
+        without the right ``admin``.
+        """
         for arguments, address in (
             (["a", "b"], "127.0.0.1:6378"),
             (["[fd00::1]"], "[fd00::1]:6379"),
@@ -177,7 +183,7 @@ class InitTests(SynchronousTestCase):
         )
 
     def test_balancer_follows_the_nodes(self) -> None:
-        """Until the operator removes the first line of its file."""
+        """HAProxy's file lists the present nodes, unless its first line was removed."""
         path = self.top / "haproxy.cfg"
         self.init("a")
         self.init("b")
@@ -211,7 +217,10 @@ class InitTests(SynchronousTestCase):
         self.assertRegex(printed, "One replica only: paris. .* --replicas 4")
 
     def test_two_replicas_at_each_site(self) -> None:
-        """That is the default, as far as the nodes go; a later call never changes K."""
+        """
+        By default, each site with enough nodes gets two replicas.  A later call never
+        changes K.
+        """
         printed = self.init("north=c", "office=a,b,e", "south=d")
         self.assertEqual(re.findall(r"(\w):8080 +proxy", printed), ["e"])
         self.assertIn("One replica only: north, south.", printed)
@@ -257,7 +266,9 @@ class InitTests(SynchronousTestCase):
             self.assertIn(line, path.read_text().splitlines())
 
     def test_founders_get_seeds(self) -> None:
-        """Their ``KVS_JOIN`` follows the added nodes, and all other lines stay."""
+        """
+        A founder's ``KVS_JOIN`` follows the added nodes, and its other lines stay.
+        """
         self.init("a", "b")
         self.assertEqual(self.node("a_8080").join, ())
         path = self.top / "a_8080/node.env"
@@ -398,7 +409,10 @@ class InitTests(SynchronousTestCase):
         self.assertEqual(rights, frozenset(RIGHTS))
 
     def test_one_more_node(self) -> None:
-        """It joins, with the options of the first call; the founders get seeds."""
+        """
+        A node that is added later joins with the options of the first call, and the
+        founders get seeds.
+        """
         self.init("a:7000", "a:7002", "--redis-port=7000", "--name=lb", "--replicas=2")
         before = self.files()
         self.assertIn("nothing written", self.init("a:7000", "--replicas=2"))
@@ -423,7 +437,10 @@ class InitTests(SynchronousTestCase):
         self.assertIsNone(self.node("b_8080").redis_listen)
 
     def test_deleted_files(self) -> None:
-        """They are made anew; a certificate keeps its key, a first node its view."""
+        """
+        Deleted files are made anew.  A certificate keeps its key, and a founder keeps
+        its view.
+        """
         self.init("a", "b")
         before = self.files()
         for name in ("node.crt", "node.env", "secret"):
@@ -446,7 +463,10 @@ class InitTests(SynchronousTestCase):
         self.connect("a_8080", "a")
 
     def test_directory_for_a_restore(self) -> None:
-        """It is protected like a new one, unless it has files for other purposes."""
+        """
+        A directory that has only the auth file is protected like a new one.  A
+        directory with unrelated files keeps its mode.
+        """
         self.top.mkdir(0o755, parents=True)
         (self.top / "auth").write_text("a" * 32)
         self.init("a")
@@ -512,7 +532,10 @@ class InitTests(SynchronousTestCase):
             twisted_tls.tls_options(ca, "a")
 
     def test_a_python_without_files_in_memory(self) -> None:
-        """Those of macOS and of uv lack ``os.memfd_create``."""
+        """
+        PEM files are also read without ``os.memfd_create``, which the Pythons of macOS
+        and of uv lack.
+        """
         self.patch(certificates, "os", SimpleNamespace(path=os.path, stat=os.stat))
         self.test_files_as_people_save_them()
 
@@ -535,7 +558,7 @@ class InitTests(SynchronousTestCase):
         self.assertEqual(decode_header(self.operator(), [b"n" * 32]).name, "operator")
 
     def test_outdated_copies(self) -> None:
-        """Those of all nodes are named, and replaced only on request."""
+        """Outdated copies of the auth file are named, and replaced only on request."""
         self.init("a", "b")
         auth = self.top / "auth"
         auth.write_bytes(auth.read_bytes().replace(b"\n", b"\n# ", 1))
@@ -558,7 +581,7 @@ class InitTests(SynchronousTestCase):
         self.assertIn("Missing argument", self.init(status=2))
 
     def test_redis_port_of_a_replacement(self) -> None:
-        """It is not that of a first node whose directory is deleted."""
+        """A new node does not get the port of a founder whose directory was deleted."""
         self.init("a:1", "a:2")
         shutil.rmtree(self.top / "a_2")
         self.init("a:3")
@@ -594,7 +617,7 @@ class InitTests(SynchronousTestCase):
         self.assert_refused("cluster.json is missing", "127.0.0.1:7003")
 
     def test_a_setting_in_lower_case(self) -> None:
-        """It is refused: a node that ignored it could be open to all clients."""
+        """Such a setting is refused: a node that ignored it could be open to anyone."""
         self.init("10.0.0.1")
         path = self.top / "10.0.0.1_8080/node.env"
         path.write_text(path.read_text().replace("KVS_AUTH_FILE", "kvs_auth_file"))

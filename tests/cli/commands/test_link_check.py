@@ -40,7 +40,7 @@ class OfficeTests(CommandsCase):
         self.assertEqual(self.printed("link check shop7"), "shop7: repaired 3 keys\n")
 
     def test_it_waits_with_a_limit(self) -> None:
-        """It fails when the time is up, unless it was told not to wait."""
+        """The command fails when the time is up, unless it was told not to wait."""
         self.report(self.report())
         self.assertIn("still checking", self.printed("link check --all --wait 5", 1))
         self.assertIn("still checking", self.printed("link check --all --no-wait"))

@@ -99,7 +99,7 @@ class SetTests(FleetCase):
         self.assertIn("a, b: pause", self.printed("link set --all --pause"))
 
     def test_quota_and_pause(self) -> None:
-        """Each stays until it is changed again."""
+        """The quota and the pause each stay until they are changed again."""
         self.printed("link set a --quota 100MiB")
         self.printed("link set a --pause")
         link = self.listed()["a"]
@@ -225,7 +225,10 @@ class ListTests(FleetCase):
         self.assertIn("no link matches", self.printed("link ls c"))
 
     def test_one_shop(self) -> None:
-        """Its rules are shown with their names at head office, and with reasons."""
+        """
+        ``link ls`` shows a shop's rules with their names at head office, and says why a
+        rule is behind.
+        """
         self.printed("link set a --pull offer: --as own:{shop}:")
         text = self.printed("link ls a")
         self.assertRegex(text, r"\npull offer: +own:a:\* +behind")

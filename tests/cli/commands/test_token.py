@@ -173,7 +173,10 @@ class RevokeTests(SynchronousTestCase):
         self.assertEqual(accepted, [True, False, False, False, True, True])
 
     def test_line_of_release_0_8(self) -> None:
-        """It revokes only its own file, until that file is revoked again."""
+        """
+        A revocation that 0.8 wrote ends only one file of a shop.  Revoking that file
+        again also ends the older files.
+        """
         files = self.file_of("shop"), self.file_of("shop")
         token = decode_link_token(json.loads(files[1])["token"].encode(), None)
         for path in self.top.rglob("auth"):

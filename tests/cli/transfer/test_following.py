@@ -216,7 +216,7 @@ class FollowTests(SynchronousTestCase):
         self.assertIn("2 keys differ", self.flaws())
 
     def test_client_switches_early(self) -> None:
-        """Its write in the target is named, and stays."""
+        """A key that a client writes in the target is reported, and keeps its value."""
         self.follow()
         self.target.run("SET order 1")
         self.assertIn("1 keys differ", self.flaws())
@@ -231,7 +231,10 @@ class FollowTests(SynchronousTestCase):
         self.target.written.clear()
 
     def test_worker_switches_early(self) -> None:
-        """Its change of a stream is named and stays, even if no store reports it."""
+        """
+        A stream that a worker changes in the target is reported and left alone, even if
+        the target does not announce the change.
+        """
         read = "XREADGROUP GROUP g ann STREAMS s >"
         for command in "XADD s 3-1 a 3", "XACK s g 1-1", read, "DEL s":
             self.setUp()
@@ -292,7 +295,10 @@ class FollowTests(SynchronousTestCase):
         self.finish("XPENDING s g IDLE 3600000 - + 9")
 
     def test_pending_without_entry(self) -> None:
-        """It is copied, whether its entry went before the first copy or after it."""
+        """
+        A pending id is copied although its stream entry was deleted, before the first
+        copy or after it.
+        """
         read = "XREADGROUP GROUP g ann STREAMS s >"
         self.source.run("XADD s 1-1 a 1", "XADD s 2-1 a 2", "XGROUP CREATE s g 0")
         self.source.run(read, "XTRIM s MAXLEN 1")
@@ -319,7 +325,7 @@ class FollowTests(SynchronousTestCase):
         self.assertEqual(result.changing, [(0, b"busy"), (0, b"busy-log")])
 
     def test_idle_consumer(self) -> None:
-        """A read without entries creates it."""
+        """A consumer is copied even if the read that created it returned no entries."""
         self.source.run("XGROUP CREATE log g $ MKSTREAM")
         self.follow()
         self.source.run("XREADGROUP GROUP g idle STREAMS log >")
@@ -333,7 +339,7 @@ class FollowTests(SynchronousTestCase):
         self.assertIn("before all", str(self.assertRaises(KVSError, self.follower.run)))
 
     def test_target_has_keys(self) -> None:
-        """They are deleted only on request."""
+        """The keys that the target already has are deleted only on request."""
         self.target.run("SET old 1")
         self.assertRaises(BadRequest, self.follow)
         self.follow(may_replace=True)

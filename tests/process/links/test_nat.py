@@ -105,7 +105,10 @@ class NatTests(NatCase):
         self.assertNotIn("is cut", shop.asked.log_text[before:])
 
     def test_a_slow_shop_of_0_8(self) -> None:
-        """It sends a value in one request, for which head office waits a minute."""
+        """
+        A shop of 0.8 sends a value in one request, and head office waits for it
+        although it takes a minute.
+        """
         office, shop = self.start_chain(offices=1, shops=1)
         shop.kill()
         shop = self.prepare_shop(

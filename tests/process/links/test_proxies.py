@@ -98,7 +98,10 @@ class NginxTests(ProxyCase):
         self.assert_stays_live(self.start(), idle_s=65)
 
     def test_closed_connections(self) -> None:
-        """Its limits of 1,000 requests and 75 s for a connection come earlier here."""
+        """
+        The link stays live although nginx closes connections.  Its limits, by default
+        1,000 requests and 75 s, are lowered here.
+        """
         self.office.start()
         shop = self.start("keepalive_requests 3; keepalive_timeout 1s;")
         self.assert_stays_live(shop, idle_s=5)

@@ -78,7 +78,10 @@ class _ImageCase(WayOutCase):
         self.assertNotIn("holds no space", node.tail())
 
     def test_a_program_that_keeps_writing(self) -> None:
-        """It also takes what a checkpoint frees; deletes can use the rest."""
+        """
+        Deletes still work if another program also takes the space that a checkpoint
+        frees.
+        """
         self.begin_with_keys()
         [node] = self.nodes
         self.fill()
@@ -94,7 +97,7 @@ class _ImageCase(WayOutCase):
         self.assert_deletes(range(1, KEYS))
 
     def test_ballast_in_one_piece(self) -> None:
-        """Release 0.7.0 has left such a file."""
+        """Deletes also work with a ballast that was allocated at once, as by 0.7.0."""
         self.begin_with_keys()
         self.nodes[0].stop()
         [ballast] = self.disk.rglob(BALLAST_FILE)
@@ -107,7 +110,7 @@ class _ImageCase(WayOutCase):
         self.assert_deletes(range(KEYS))
 
     def test_clients(self) -> None:
-        """They fill the disk, and deleting every second key frees it."""
+        """If clients have filled the disk, deleting every second key frees it."""
         self.begin(1)
         self.write_until_full("SET", "{}", VALUE)
         count = self.redis("DBSIZE")

@@ -217,7 +217,7 @@ class WayOutTests(WayOutCase):
     """Clients fill the disks of all replicas, and nothing else can be removed."""
 
     def test_deletes(self) -> None:
-        """They work after a restart, too, when other files have taken the last byte."""
+        """Deletes work even after a restart on a disk that other files have filled."""
         self.begin(3)
         self.write_until_full("SET", "{}", VALUE)
         self.assertEqual(put(self.names[1], "new", VALUE).status, 507)
@@ -261,7 +261,7 @@ class WayOutTests(WayOutCase):
         self.assert_recovers()
 
     def test_rewrite_that_does_not_fit(self) -> None:
-        """Its refusal does not stop the deletes that follow."""
+        """Deletes still work after a rewrite of a large value was refused."""
         self.begin(1)
         self.assertEqual(self.redis("APPEND large", "x" * 5_000_000), 5_000_000)
         self.write_until_full("SET", "{}", VALUE)

@@ -169,7 +169,10 @@ class EarlyKillTests(WorstCase):
     """A node that answers a Redis client from its log (R55)."""
 
     def test_kills_lose_nothing(self) -> None:
-        """It is killed after a reply, within a record, and within a commit."""
+        """
+        No early answer is lost if the node is killed after a reply, within a record, or
+        within a commit.
+        """
         [name], chance, library = free_names(1), random.Random(3), self.recorder()
         node = self.node(name, K="1", VIEW=name, **early_settings(name, 50))
         ledger, plain = Ledger(name), node.settings

@@ -39,7 +39,10 @@ class ErrorTests(SynchronousTestCase):
         self.assert_found(lambda: fail(ZeroDivisionError()))
 
     def test_a_deferred_that_stays(self) -> None:
-        """It is found without a garbage collection, and reported only once."""
+        """
+        The failure of a Deferred that is still referenced is found without a garbage
+        collection, and reported only once.
+        """
         kept: list[Deferred[object]] = []
         self.assert_found(lambda: kept.append(fail(ZeroDivisionError())))
         self.assert_found(_fail_in_a_cycle)

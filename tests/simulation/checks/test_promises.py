@@ -39,7 +39,9 @@ class PromiseTests(SynchronousTestCase):
         self.assert_broken("messages")
 
     def test_vote(self) -> None:
-        """It needs the watermark on disk, beside the writes."""
+        """
+        The checker reports a vote that is granted before its watermark is on disk.
+        """
         self.cluster.advance(1)
         header = self.primary.node.replication.messenger.header()
         asked = AskVote(header=header, base={}, upto=self.written)
@@ -80,7 +82,10 @@ class KeptPrimaryTests(SynchronousTestCase):
         self.decide_late(12)
 
     def test_writes_have_arrived(self) -> None:
-        """It has no excuse once the first has them."""
+        """
+        The checker reports a second primary that keeps deciding after the first has
+        received its writes.
+        """
         self.patch(PrimaryOrder, "_lags", lambda *_: True)
         with self.assertRaisesRegex(Violation, "decides without"):
             self.decide_late(12)

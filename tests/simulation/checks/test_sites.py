@@ -27,7 +27,7 @@ class LocalReplyTests(SynchronousTestCase):
             checks.check_local(second, "GET", sent=sent, plain=True)
 
     def test_long_step(self) -> None:
-        """It holds keys only at its own site."""
+        """A long step excuses a late reply only at its own site."""
         node = self.simulation.cluster.processes[0].node
         self.patch(node.requests.local.long_steps, "running", [object()])
         self.assert_only_first_may_wait()

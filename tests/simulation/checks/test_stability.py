@@ -20,7 +20,10 @@ class ResumeTests(ClusterCase):
     """The fourth node stands in for a replica, and later restarts in a partition."""
 
     def test_a_stand_in(self) -> None:
-        """It is a proxy until it finds the others dead, and owes only its own data."""
+        """
+        After a restart, a stand-in is a proxy until it finds the others dead.  The
+        checker demands only its own data of it.
+        """
         for seed in range(4):
             simulation = play(f"{STANDS_IN}; {RESTARTS_APART}", nodes=4, seed=seed)
             node = simulation.cluster.nodes[simulation.names[3]]
@@ -28,7 +31,9 @@ class ResumeTests(ClusterCase):
             self.assertFalse(node.replication.standing.is_fresh)
 
     def test_a_former_stand_in(self) -> None:
-        """It was demoted before the restart, and is caught if it resumes."""
+        """
+        The checker reports a demoted stand-in that resumes serving after a restart.
+        """
         self.patch(OwnStanding, "_may_resume", lambda _: True)
         with self.assertRaisesRegex(Violation, "but all replicas had"):
             play(f"{STANDS_IN}; advance milliseconds=5000; {RESTARTS_APART}", nodes=4)

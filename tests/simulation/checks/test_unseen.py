@@ -67,7 +67,10 @@ class ProxyTests(UnseenCase):
         self.assertEqual(self.client().get(self.names[1], "basket"), "blue")
 
     def test_nor_after_an_unrelated_write_through_the_proxy(self) -> None:
-        """The answer to that write has named all that its replica had."""
+        """
+        A write keeps an unseen value, although the answer to an earlier write has told
+        the proxy of all that the replica had.
+        """
         self.write(0, "basket", "red")
         self.cluster.advance(HEARD_S)
         self.write(3, "news", "1")
@@ -76,14 +79,19 @@ class ProxyTests(UnseenCase):
         self.assertEqual(self.kept(), {"red", "blue"})
 
     def test_nor_if_the_proxy_had_forwarded_the_value(self) -> None:
-        """It cannot show what it has only answered for."""
+        """
+        A write at a cut-off proxy does not replace a value that the proxy has only
+        forwarded, since it cannot show that value.
+        """
         self.write(3, "basket", "red")
         self.cut()
         self.write(3, "basket", "blue")
         self.assertEqual(self.kept(), {"red", "blue"})
 
     def test_nor_if_another_client_there_knows_the_value(self) -> None:
-        """What one client names does not count for the next one."""
+        """
+        A write keeps an unseen value, although another client's payload has named it.
+        """
         other = self.write(0, "basket", "red")
         self.cut()
         other.put(self.names[3], "news", "1")
@@ -91,7 +99,10 @@ class ProxyTests(UnseenCase):
         self.assertEqual(self.kept(), {"red", "blue"})
 
     def test_nor_with_the_second_write_of_a_session(self) -> None:
-        """The payload of the first one names only what that write came after."""
+        """
+        A session's second write keeps an unseen value, too: the payload of the first
+        names only what that write came after.
+        """
         self.write(0, "basket", "red")
         self.write(3, "news", "1")
         self.cut()
@@ -99,7 +110,9 @@ class ProxyTests(UnseenCase):
         self.assertEqual(self.kept(), {"red", "green"})
 
     def test_nor_after_a_restart(self) -> None:
-        """A write of the same key that the proxy still has is replaced."""
+        """
+        After a restart, a write replaces the proxy's own value but not an unseen one.
+        """
         self.write(0, "basket", "red")
         self.cut()
         self.write(3, "basket", "blue")
@@ -142,7 +155,7 @@ class ProxyTests(UnseenCase):
         self.assertEqual(self.kept(), {"red", "blue"})
 
     def test_a_delete_wins_over_the_unseen_value_as_over_any_other(self) -> None:
-        """It was made later.  When all members know that, nothing is left of both."""
+        """The later delete wins, and both versions go once all members know of it."""
         self.write(0, "basket", "red")
         self.cut()
         client = self.write(3, "basket", "blue")
@@ -169,7 +182,10 @@ class ReplicaTests(UnseenCase):
     """Nodes that answer clients themselves."""
 
     def test_a_replica_that_another_client_told_of_the_value(self) -> None:
-        """It serves, so its answer is not flagged: it never knows what it lacks."""
+        """
+        A write does not replace a value that the replica knows only from another
+        client's payload.  The replica serves, so its read was not marked as stale.
+        """
         for heard_s in (0.1, HEARD_S):
             self.start(3, k=3)
             self.simulation.injector.partition(0b100)
@@ -199,7 +215,9 @@ class ReplicaTests(UnseenCase):
         self.assertEqual(self.kept(), {"apple, pear", "apple, plum"})
 
     def test_a_node_that_has_dropped_its_data(self) -> None:
-        """It cannot show any more what it had as a replica."""
+        """
+        A write at a demoted node does not replace a value that the node has dropped.
+        """
         self.start(4, k=2, demotion_s=3.5)
         self.simulation.injector.partition(0b0001)
         self.cluster.advance(5)

@@ -47,7 +47,10 @@ class ComparisonTests(SynchronousTestCase):
         self.assertEqual({event for _, event in done.verdicts}, {None})
 
     def test_report(self) -> None:
-        """It has the faults, only the commands of the wrong key, and the replay."""
+        """
+        The report has the faults, only the commands of the wrong key, and the command
+        that replays the run.
+        """
         hasty = property(lambda self: self._replica.durable.vv)
         self.patch(Compactor, "stable", hasty)
         order = RunOptions(seed=1, runs=1, modes=("control",))
@@ -88,7 +91,9 @@ class ComparisonTests(SynchronousTestCase):
             self.assertEqual({isinstance(p, ComparisonPlan) for p in plans}, kinds)
 
     def test_no_excuse_for_a_member_that_has_returned(self) -> None:
-        """Its writes must stay, although another member is still down."""
+        """
+        The writes of a member that is back must stay, although another is still down.
+        """
         forgotten = ForgottenEvictions()
         forgotten.entered(Phase(((0,), (1,))), 0)
         for key in "early", "late":

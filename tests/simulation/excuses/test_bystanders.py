@@ -31,7 +31,7 @@ class BystanderTests(ClusterCase):
         return [at for at, cause in enumerate(found) if cause]
 
     def test_a_replica(self) -> None:
-        """Its own clients may wait for its disk, and no others."""
+        """The slow disk of a replica excuses late replies only to its own clients."""
         self.injector.slow(2, 900)
         self.assertEqual(self.excused(), [2])
         now = self.timeline.now
@@ -39,7 +39,10 @@ class BystanderTests(ClusterCase):
         self.assertEqual(limits, [REPLY_S, REPLY_S, BUSY_S])
 
     def test_a_large_command(self) -> None:
-        """It gets more time only in a failover; other nodes and keys get none."""
+        """
+        A large command gets more time only in a failover, and only for its own key at
+        its own node.
+        """
 
         def limits(key: str) -> list[float]:
             return [
@@ -78,7 +81,9 @@ class BystanderTests(ClusterCase):
         self.assertEqual(self.excused(), [0, 1, 2])
 
     def test_stale_marks(self) -> None:
-        """They are excused only for a session that needs a write of the sick node."""
+        """
+        A stale mark is excused only if the session needs a write of the sick node.
+        """
         self.injector.pause(2, 500)
         may_be_stale, now = self.simulation.clients.may_be_stale, self.timeline.now
         asked = self.simulation.testbed.process_of(self.names[1])

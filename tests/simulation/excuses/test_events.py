@@ -50,7 +50,9 @@ class RefusalTests(ExcuseCase):
         self.patch(owner, method, fail)
 
     def test_a_pause_that_is_over(self) -> None:
-        """It excuses only the writes that were sent before its end."""
+        """
+        A pause does not excuse the refusal of a write that was sent after its end.
+        """
         self.injector.pause(0, 1500)
         self.cluster.advance(2)
         self.refuse(WriteRequests, "change", SlowDisk("the disk is slow"))
@@ -58,7 +60,7 @@ class RefusalTests(ExcuseCase):
             self.clients.put(0, 0, 0)
 
     def test_a_slow_disk(self) -> None:
-        """It excuses a plain write of its own node, and of no other."""
+        """A slow disk excuses the refusal of a plain write only at its own node."""
         self.injector.slow(1, 900)
         self.refuse(WriteRequests, "change", SlowDisk("the disk is slow"))
         self.clients.put(0, 1, 0)
@@ -67,7 +69,10 @@ class RefusalTests(ExcuseCase):
             self.clients.put(0, 0, 0)
 
     def test_a_failed_commit_of_the_primary(self) -> None:
-        """Its result is unknown only if the answers of the replicas are lost, too."""
+        """
+        The result of a failed commit may be unknown only if the answers of the replicas
+        are lost, too.
+        """
         check = partial(
             self.simulation.monitor.refusals.check,
             self.names[1],
@@ -83,7 +88,9 @@ class RefusalTests(ExcuseCase):
         self.assertIs(check(), Cause.CONNECTIVITY_CHANGE)
 
     def test_a_failed_commit_of_a_primary_that_stops(self) -> None:
-        """Its result may be unknown; the stop of another node does not excuse that."""
+        """
+        The result may be unknown if the primary stops, but not if another node does.
+        """
         monitor = self.simulation.monitor
         check = partial(
             monitor.refusals.check,
@@ -157,7 +164,7 @@ class UpdateTests(ExcuseCase):
     older = True
 
     def test_an_update_excuses_no_second_winner(self) -> None:
-        """Here every replica decides."""
+        """The checker reports two winners if every replica decides after an update."""
         self.start(3).injector.update(2)
         self.cluster.advance(1)
         self.patch(PrimaryOrder, "is_primary", True)
@@ -178,7 +185,7 @@ class AfterLostDiskTests(ExcuseCase):
         self.cluster.advance(11)
 
     def test_what_is_stable(self) -> None:
-        """Here a replica takes all that it has for stable."""
+        """The checker reports a replica that takes all its versions for stable."""
         self.patch(Compactor, "stable", property(lambda c: c._replica.durable.vv))
         self.injector.partition(0b001)
         with self.caught("stability", "is stable at"):
@@ -187,13 +194,13 @@ class AfterLostDiskTests(ExcuseCase):
                 self.cluster.advance(0.1)
 
     def test_a_stale_mark(self) -> None:
-        """Here a replica believes that it lacks writes."""
+        """The checker reports a replica that wrongly believes that it lacks writes."""
         self.patch(Replica, "lacks", lambda *_: {"retired#0": 1})
         with self.caught("staleness", "flagged"):
             self.clients.list(0, 0, 0)
 
     def test_no_write_is_given_up(self) -> None:
-        """Here a replica gives up writes although nothing is lost."""
+        """The checker reports a replica that gives up writes although none is lost."""
         self.node(1).replication.lost_writes.learn(
             self.names[0], {self.node(2).replica.actor: 0}
         )
@@ -214,14 +221,16 @@ class RepeatTests(ExcuseCase):
         self.cluster.advance(1)
 
     def test_the_replica_that_has_restarted(self) -> None:
-        """It writes the value again."""
+        """A restarted replica may execute a repeated request again."""
         self.clients.repeat(1, 2)
         self.cluster.advance(1)
         counts = self.simulation.testbed.verdicts.counts
         self.assertEqual(counts["repeats", Event.REPEATED_REQUEST], 1)
 
     def test_another_replica(self) -> None:
-        """Here it finds no id."""
+        """
+        The checker reports a replica that repeats a request whose id it has heard of.
+        """
         self.patch(ExecutedRequests, "find", lambda *_: None)
         with self.caught("repeats", "had heard of"):
             self.clients.repeat(1, 1)
@@ -231,7 +240,7 @@ class ListTests(ExcuseCase):
     """A value that was written twice excuses only its own key in a list."""
 
     def test_the_other_key_must_not_vanish(self) -> None:
-        """Here a replica does not notice that it lacks the client's write."""
+        """The checker reports a listing that silently lacks the client's own write."""
         clients = self.start(3).clients
         clients.put(0, 0, 0)
         self.cluster.advance(1)
@@ -252,7 +261,9 @@ class CountTests(ExcuseCase):
 
     @slow
     def test_all_checkers_count(self) -> None:
-        """One that counts nothing could not fail the gate."""
+        """
+        Each checker counts its cases; otherwise it could never be found too lenient.
+        """
         self.older = True
         simulation = self.start(3)
         history = list(
@@ -313,7 +324,7 @@ class TableTests(SynchronousTestCase):
     )
 
     def test_the_table(self) -> None:
-        """It has the cases, the judged share, and the excuses by event."""
+        """Each row has a checker's cases, the share that it judged, and its excuses."""
         self.assertEqual(
             [" ".join(line.split()) for line in verdict_lines(self.totals)[1:]],
             [
@@ -324,7 +335,7 @@ class TableTests(SynchronousTestCase):
         )
 
     def test_a_lenient_checker(self) -> None:
-        """It is named, unless it has had too few cases."""
+        """A checker that excuses too much is named, unless it has had too few cases."""
         self.assertEqual(
             too_lenient(self.totals, 50),
             ["order has judged only 47 % of its 40 cases, expected 50 %"],

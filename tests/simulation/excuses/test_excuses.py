@@ -33,19 +33,23 @@ class WrongAnswerTests(ExcuseCase):
         self.cluster.advance(1)
 
     def test_a_delete_must_find_its_value(self) -> None:
-        """Here the node has it, and says that it has not."""
+        """
+        The checker reports a delete that finds nothing although the node has a value.
+        """
         self.patch(replica, "visible", lambda *_, **__: None)
         with self.caught("sessions", "a delete has found nothing"):
             self.clients.delete(0, 0, 0)
 
     def test_a_condition_must_hold(self) -> None:
-        """Here the client wants a key without a value."""
+        """
+        The checker reports a write that expects no value and wins over an existing one.
+        """
         self.patch(Replica, "etag", lambda *_, **__: "")
         with self.caught("conditions", "expected ()"):
             self.clients.compare_and_set(1, 0, 0)
 
     def test_a_seal_must_hide_no_value(self) -> None:
-        """Here every key is sealed."""
+        """The checker reports a compaction that seals every key."""
         # Compaction does not visit a key whose past it forgets by range (R11).
         self.patch(SqliteStorage, "pasts", lambda *_, **__: None)
         self.patch(compaction, "awaits_seal", lambda siblings, *_, **__: bool(siblings))
@@ -73,13 +77,17 @@ class ListedCounterTests(ExcuseCase):
         self.assertEqual(self.simulation.events["read stale"], 1)
 
     def test_a_counter_must_not_vanish(self) -> None:
-        """Here the replica does not notice that it lacks a write."""
+        """
+        The checker reports a replica that silently lacks the client's only increment.
+        """
         self.patch(Replica, "lacks", lambda *_: False)
         with self.caught("sessions", f"{COUNTER} shows no value"):
             self.count_and_list()
 
     def test_a_counter_must_not_go_back(self) -> None:
-        """The same, with an earlier increment that it has."""
+        """
+        The checker reports a replica that silently shows only an earlier increment.
+        """
         self.simulation.crdt_clients.ask(0, "INCRBY key power", COUNTER)
         self.cluster.advance(1)
         self.patch(Replica, "lacks", lambda *_: False)
@@ -104,7 +112,7 @@ class DeadMemberTests(ExcuseCase):
         self.assertEqual(self.simulation.events["read stale"], 1)
 
     def test_another_read_does_not(self) -> None:
-        """Here the replica flags every answer."""
+        """The checker reports a replica that marks every answer as stale."""
         self.patch(
             OwnStanding, "mark_if_stale", lambda _, read: replace(read, fresh=False)
         )
@@ -137,7 +145,10 @@ class PausedMachineTests(ExcuseCase):
         self.assertEqual(self.simulation.events["read with a limit"], 1)
 
     def test_other_wrong_clocks_are_not(self) -> None:
-        """One that was set forward, one of another node, one set back long before."""
+        """
+        A clock is no excuse if it was set forward, belongs to another node, or was set
+        back long before.
+        """
         self.simulation.injector.step_clock_back(0, 60)
         self.cluster.advance(10)
         self.simulation.injector.skew(0, 1)
@@ -155,7 +166,9 @@ class TwoWinnersTests(ExcuseCase):
     """Small troubles excuse no second winner of a condition (R23)."""
 
     def test_a_new_cluster_with_a_short_pause_and_slow_messages(self) -> None:
-        """Here every replica decides."""
+        """
+        Neither fault excuses two winners, which occur here as every replica decides.
+        """
         self.start(3)
         self.simulation.injector.delay(150)
         self.simulation.injector.pause(2, 300)
@@ -192,12 +205,17 @@ class OutdatedValueTests(ExcuseCase):
         self.cluster.advance(10)
 
     def test_a_plain_value_after_30_s_is_excused(self) -> None:
-        """Its delete was compacted."""
+        """
+        A removed node may bring back a plain value whose delete has been compacted.
+        """
         self.count_while_removed("SET key number", away_s=45)
         self.assertEqual(self.ask(0, "GET key", COUNTER), b"%d" % (WRITTEN + 1))
 
     def test_a_plain_value_before_is_not(self) -> None:
-        """Here no member waits for the last writes of the removed one."""
+        """
+        The checker reports a value that returns after only 15 s, because no member has
+        waited for the last writes of the removed node.
+        """
         self.patch(Members, "leaving", lambda *_: [])
         # That checker would notice it first.
         self.patch(StabilityChecks, "on_time_step", lambda _: None)
@@ -205,12 +223,15 @@ class OutdatedValueTests(ExcuseCase):
             self.count_while_removed("SET key number", away_s=15)
 
     def test_a_counter_after_30_s(self) -> None:
-        """The members have kept its removal for the removed node (R34)."""
+        """
+        A deleted count does not return: the members have kept its removal for the
+        removed node.
+        """
         self.count_while_removed("INCRBY key power", away_s=45)
         self.assertEqual(self.ask(0, "GET key", COUNTER), b"2")
 
     def test_a_wrong_clock_does_not_excuse_the_earlier_field(self) -> None:
-        """Here a join shows the one that was written first."""
+        """The checker reports a join that shows the field that was written first."""
         self.injector.skew(1, 3600)
         self.injector.partition(0b001)
         self.cluster.advance(4)
@@ -244,7 +265,7 @@ class DestructionTests(ClusterCase):
             self.assertTrue(simulation.monitor.is_strict, history)
 
     def test_destructive_histories(self) -> None:
-        """Each has its cause, and its replicas agree in the end."""
+        """Each such history records its cause, and its replicas agree in the end."""
         for cause, history in {
             Cause.ONLY_COPY: (
                 "partition members=n0; put node=n0; advance milliseconds=1000; "

@@ -33,18 +33,23 @@ class MutationTests(SynchronousTestCase):
     """Whether they are caught is seen by ``python -m tests.simulation.mutations``."""
 
     def test_each_fits_exactly_once(self) -> None:
-        """A rule whose code has moved on is broken somewhere else, or not at all."""
+        """
+        The old text of each mutation occurs exactly once.  Otherwise the mutation would
+        change the wrong code, or none.
+        """
         for mutation in MUTATIONS:
             self.assertTrue(patched(mutation), mutation)
         with self.assertRaises(ValueError):
             patched(replace(MUTATIONS[0], old="no such text"))
 
     def test_each_rule_is_broken(self) -> None:
-        """At least once."""
+        """Each rule of the protocol has at least one mutation."""
         self.assertEqual({mutation.rule for mutation in MUTATIONS}, RULES)
 
     def test_each_killer_exists(self) -> None:
-        """It is a test or a plan that the simulator can run, and never a search."""
+        """
+        Each killer is a test or a plan that the simulator can run, and not a search.
+        """
         for mutation in MUTATIONS:
             killer = mutation.killer
             if isinstance(killer, str):

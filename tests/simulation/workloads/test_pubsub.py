@@ -75,12 +75,15 @@ class OrderTests(SynchronousTestCase):
         self.assert_wrong("never published", "x")
 
     def test_simultaneous_messages(self) -> None:
-        """Those of one node have one order; those of two nodes need not."""
+        """Messages of one node have one order; those of two nodes need not."""
         demand_once_in_order(self.messages, [["a", "c"], ["c", "a"]])
         self.assert_wrong("both orders", "ab", "ba")
 
     def test_a_later_message(self) -> None:
-        """It overtakes one of another node only if that was not waited for."""
+        """
+        A message may overtake one from another node only if that one's publisher did
+        not wait for the delivery.
+        """
         self.assert_wrong("overtaken", "dc")
         demand_once_in_order(self.messages, [["d", "a"]])
         self.messages["a"].is_awaited = True

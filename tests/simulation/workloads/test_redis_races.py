@@ -40,7 +40,7 @@ class HealthyTests(SynchronousTestCase):
         self.assertEqual(simulation.events["order found"], RACES)
 
     def test_brief_races(self) -> None:
-        """Each kind of value, also bitmaps."""
+        """Short races are linearizable for each kind of value, also for bitmaps."""
         for kind in "strings", "counters", "sets", "bits", "scripts":
             simulation = Simulation(nodes=3)
             for draw in range(2):
@@ -85,7 +85,9 @@ class SearchTests(SynchronousTestCase):
         self.assert_no_order(deleting, [renewal, _call("GET k", b"1", 6, 7)])
 
     def test_a_call_without_a_reply(self) -> None:
-        """It takes effect once, however late, or never; but not before it is sent."""
+        """
+        An unanswered call may take effect once, at any time after it is sent, or never.
+        """
         lost = _call("EVAL add 1 k", None, 2, math.inf)
         once, twice = (b"%d" % (SUMS_FROM + n) for n in (1, 2))
         for seen in ((None, None), (None, once), (once, once)):

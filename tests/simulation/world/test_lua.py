@@ -24,7 +24,10 @@ class WorkTests(SynchronousTestCase):
         self.line = SimulatedRedisClient(self.cluster, self.second.ports.redis)
 
     def test_a_script_needs_no_process(self) -> None:
-        """It gets results and errors of commands, and uses no real time of its own."""
+        """
+        A simulated script gets the results and errors of its commands, and is charged
+        no real time.
+        """
         self.assertEqual(self.line.ask("EVAL", LUA["add"], 1, "n"), SUMS_FROM + 1)
         self.assertEqual(self.line.ask("EVAL", LUA["add"], 1, "n"), SUMS_FROM + 2)
         self.line.ask("SADD", "set", "member")
@@ -32,7 +35,9 @@ class WorkTests(SynchronousTestCase):
         self.assertLessEqual(self.primary.node.lua.spent_s, 0)
 
     def test_a_limit_ends_a_script(self) -> None:
-        """Its writes are dropped, and the next script runs."""
+        """
+        The writes of a script that hits a limit are dropped, and the next one runs.
+        """
         self.line.ask("SET", "from", "old")
         refused = self.line.ask("EVAL", LUA["shift"], 2, "from", "k" * 5000, "new")
         self.assertIsInstance(refused, Exception)
@@ -47,7 +52,7 @@ class WorkTests(SynchronousTestCase):
         self.assertEqual(self.primary.node.runtime.cpu_s(), 0.2)
 
     def test_a_busy_node_is_late_alone(self) -> None:
-        """Its timers and messages wait, while other nodes go on."""
+        """The timers and messages of a busy node wait, while other nodes go on."""
         fired: list[str] = []
         for process in (self.primary, self.second):
             process.clock.callLater(0.01, fired.append, process.name)
@@ -65,7 +70,10 @@ class OverloadTests(SynchronousTestCase):
 
     @slow
     def test_thirty_clients_with_scripts_of_100_ms(self) -> None:
-        """At all nodes, and all at the primary: one order, and no node seems dead."""
+        """
+        The scripts have one order and no node seems dead, whether the clients use all
+        nodes or only the primary.
+        """
         for draw in (0, 5):
             simulation = Simulation(nodes=3)
             simulation.step(("busy", 30, 100, draw))

@@ -146,7 +146,9 @@ class NetworkTests(SynchronousTestCase):
         self.failureResultOf(asking, PeerTimedOut)
 
     def test_a_silent_peer_is_given_up_without_progress(self) -> None:
-        """However long an exchange may take in all, it must go on."""
+        """
+        A question fails after ``PROGRESS_S`` of silence, whatever its total limit.
+        """
         self.silent = True
         asking = self.ask(total_s=30)
         self.advance(PROGRESS_S - 0.01)
@@ -155,7 +157,9 @@ class NetworkTests(SynchronousTestCase):
         self.failureResultOf(asking, PeerTimedOut)
 
     def test_messages_are_lost_as_often_as_asked(self) -> None:
-        """Half of the messages, in both directions, and each is counted."""
+        """
+        A loss of 0.5 drops half of the messages in each direction, and counts them.
+        """
         self.network.faults.loss = 0.5
         asking = [self.ask() for _ in range(400)]
         self.advance(0.5)
@@ -234,7 +238,9 @@ class DiskTests(SynchronousTestCase):
         return Commit(number=number, state=state)
 
     def test_a_commit_is_durable_after_its_time(self) -> None:
-        """Not before that, although observers see the commit at once."""
+        """
+        Observers see a commit at once, but it is durable only after the disk's delay.
+        """
         done = self.disk.commit(self.commit())
         self.assertEqual(self.given, [1])
         self.clock.advance(0.009)
@@ -253,7 +259,7 @@ class DiskTests(SynchronousTestCase):
         self.assertEqual((self.disk.open(), self.disk.refused), (None, 1))
 
     def test_a_crash_takes_the_commit_under_way(self) -> None:
-        """It never ends, and the next one has its own time."""
+        """The interrupted commit never ends, and does not delay the next one."""
         done = self.disk.commit(self.commit())
         self.disk.crash()
         later = self.disk.commit(self.commit(2))

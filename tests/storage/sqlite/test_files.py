@@ -79,7 +79,7 @@ class DamageTests(FilesCase):
             self.assert_refused(name)
 
     def test_missing_file(self) -> None:
-        """Nor does it start without the log, or without the WAL."""
+        """A killed node does not start if its log or its WAL is missing."""
         for name in WAL, LOG_FILE:
             self.write_to_both()
             self.kill()
@@ -95,7 +95,7 @@ class DamageTests(FilesCase):
         self.assertIn("kvs.commits: was removed", str(failure.value))
 
     def test_replaced_log(self) -> None:
-        """Nor what it has written to a file that another one has replaced."""
+        """A running node acknowledges no commit after its log file was replaced."""
         (self.path / "other").touch()
         (self.path / "other").replace(self.path / LOG_FILE)
         os.utime(self.path, (1, 1))  # The clock of the file system may be coarse.
@@ -134,7 +134,7 @@ class DamageTests(FilesCase):
         self.assertEqual(self.storage.count(), 20)
 
     def test_damaged_progress(self) -> None:
-        """That alone is no reason for an alarm."""
+        """A start logs nothing if only the progress file is damaged."""
         self.kill()
         flip(self.path / PROGRESS_FILE, 0.1)
         self.assertEqual(self.logged_at_start(), "")
@@ -194,7 +194,10 @@ class ErasureTests(FilesCase):
         self.assertEqual(self.holders(), [])
 
     def test_long_reader(self) -> None:
-        """The log names a program that keeps it from that, until the program ends."""
+        """
+        The log warns while another program's read keeps the store from erasing a value.
+        The value is erased when that read ends.
+        """
         self.write(SECRET)
         with closing(apsw.Connection(str(self.path / "kvs.sqlite"))) as reader:
             reader.execute("BEGIN; SELECT * FROM meta").fetchall()
@@ -216,7 +219,9 @@ class CopyOnWriteTests(DamageTests):
         super().setUp()
 
     def test_no_mapped_file(self) -> None:
-        """A write to it would kill the process on a full disk."""
+        """
+        The store has no mapped file: a write to one kills the process on a full disk.
+        """
         self.kill()
         self.storage.open()
         self.write()
@@ -228,14 +233,17 @@ class BallastTests(FilesCase):
     """For full disks, see ``tests/process/worst/test_full_disk.py``."""
 
     def test_none_on_an_empty_disk(self) -> None:
-        """It would only make the directory larger."""
+        """A disk with much free space gets no ballast, which would only waste room."""
         if shutil.disk_usage(self.path).free < 2**32:
             self.skipTest("this disk is nearly full")
         self.storage.check_room()
         self.assertFalse((self.path / BALLAST_FILE).exists())
 
     def test_enough_for_a_checkpoint(self) -> None:
-        """Else a commit that fills a small disk would leave no way to free the log."""
+        """
+        The ballast covers a checkpoint, so the log can be freed after a commit has
+        filled a small disk.
+        """
         disk = os.statvfs_result((4096, 4096, 12_000, 9000, 9000, 9, 9, 9, 0, 255))
         self.patch(os, "statvfs", lambda path: disk)
         self.storage.check_room()
@@ -246,7 +254,10 @@ class BallastTests(FilesCase):
             self.assertLess(growth, ballast.stat().st_size)
 
     def test_enough_for_a_flush(self) -> None:
-        """Else no delete could follow when another program has filled a small disk."""
+        """
+        The ballast covers a flush, so deletes work after another program has filled a
+        small disk.
+        """
         disk = os.statvfs_result((4096, 4096, 4096, 3000, 3000, 9, 9, 9, 0, 255))
         self.patch(os, "statvfs", lambda path: disk)
         self.storage.check_room()

@@ -71,7 +71,10 @@ class HidingTests(HidingCase):
     """Written cases."""
 
     def test_steps_do_not_grow(self) -> None:
-        """Not with values that expire here, have siblings, or arrive expired."""
+        """
+        A listing takes no more steps for more expired values, whether they expire here,
+        have siblings, or arrive expired.
+        """
         self.patch(hiding, "SLICE_ROWS", 70)
         self.put(version(C, 2, "z"))
         taken = []
@@ -141,7 +144,7 @@ class HidingTests(HidingCase):
         self.assertFalse(self.storage.hides_readable(19))
 
     def test_expired_winner_hides_the_loser(self) -> None:
-        """Whether the loser was there first or comes later."""
+        """The loser stays hidden, whether it was there first or arrives later."""
         self.put(expiring(5, "a", 20), expiring(6, "b", 20), version(B, 1, "a"))
         self.storage.clean_up_idle()
         self.hide(20)
@@ -151,7 +154,7 @@ class HidingTests(HidingCase):
         self.assertEqual(self.shown(20), [])
 
     def test_deleted_value_does_not_return(self) -> None:
-        """Its tombstone still wins when the clock is set back."""
+        """The tombstone of an expired value still wins when the clock is set back."""
         self.put(expiring(1, "a", 20), tombstone(B, 2, "a"))
         self.hide(20)
         self.storage.clean_up_idle()
@@ -159,7 +162,10 @@ class HidingTests(HidingCase):
         self.assertEqual(self.shown(10), [])
 
     def test_dominated_row_of_a_stage(self) -> None:
-        """It stays invisible when its key is deleted before the stage is folded."""
+        """
+        An overwritten row of a stage stays invisible if its key is deleted before the
+        stage is folded.
+        """
         # A renewal that goes on after the delete would mark the key in any case.
         self.patch(marks, "SLICE_ROWS", 100)
         self.put(version(A, 1, past={B: 1}))
@@ -171,7 +177,10 @@ class HidingTests(HidingCase):
         self.assertEqual(self.shown(10), [])
 
     def test_what_is_not_hidden(self) -> None:
-        """Rows, which the sweeper lists, and values that have only just expired."""
+        """
+        The store hides neither rows, which the sweeper lists, nor values that have only
+        just expired.
+        """
         rows = [rows_of("early"), rows_of("late")]
         self.put(expiring(1, rows[0], 5), expiring(2, "a", 10), expiring(3, "b", 11))
         self.storage.hide_expired(20, age_us=10)
@@ -216,7 +225,7 @@ class HidingTests(HidingCase):
         self.assertEqual((self.shown(19), self.unhidden()), (["a"], []))
 
     def test_store_of_format_7(self) -> None:
-        """Its index is not rebuilt, and serves for hidden values."""
+        """A store of format 7 can hide values without rebuilding its index."""
         self.put(expiring(1, "a", 20))
         self.storage.clean_up_idle()
         self.close()

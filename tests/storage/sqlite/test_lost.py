@@ -38,7 +38,10 @@ class LostStoreTests(SqliteCase):
         self.assertIn(f"{self.path}/kvs.commits: was removed", str(failure.value))
 
     def test_so_does_one_to_files_that_were_removed(self) -> None:
-        """Each of them; also where the rest is there, or is made anew."""
+        """
+        A commit fails if any one file of the store was removed, even if it is made
+        anew.
+        """
         for counter, name in enumerate(("kvs.sqlite", "kvs.sqlite-wal"), 1):
             self.put(version(A, counter))
             (self.path / name).rename(self.path / "away")
@@ -50,7 +53,7 @@ class LostStoreTests(SqliteCase):
         self.assert_refused("kvs.lock: was removed")
 
     def test_so_does_one_to_a_database_that_was_replaced(self) -> None:
-        """As when a backup is put there while the store is in use."""
+        """A commit fails if a backup has replaced the database of an open store."""
         self.put(version(A, 1))
         database = self.path / "kvs.sqlite"
         shutil.copy(database, self.path / "backup")
@@ -58,7 +61,7 @@ class LostStoreTests(SqliteCase):
         self.assert_refused("was replaced")
 
     def test_what_is_put_there_while_it_is_closed_is_used(self) -> None:
-        """As a backup should be."""
+        """A backup may replace the database of a closed store."""
         self.put(version(A, 1))
         self.close()
         database = self.path / "kvs.sqlite"
@@ -68,7 +71,7 @@ class LostStoreTests(SqliteCase):
         self.put(version(A, 2))
 
     def test_and_one_to_files_that_cannot_be_looked_at(self) -> None:
-        """Whatever the system says."""
+        """A commit fails if the system cannot examine the store's files."""
         self.put(version(A, 1))
         self.patch(os, "stat", self.denied)
         self.assert_refused("Permission denied")
@@ -116,7 +119,7 @@ class LostStoreTests(SqliteCase):
         self.assertEqual(later, self.told)
 
     def test_other_errors_are_no_damage(self) -> None:
-        """They are the caller's; the store is used on."""
+        """Such an error goes to the caller, and the store stays in use."""
         self.put(version(A, 1))
         reader = self.storage._reader
         self.storage._reader = StoreConnection(":memory:")
@@ -126,7 +129,7 @@ class LostStoreTests(SqliteCase):
         self.assertEqual((self.told, self.held()), ([], [(A, 1)]))
 
     def test_whoever_it_is_tells(self) -> None:
-        """Readers of keys, of stages, of what is not settled, and of deltas."""
+        """Reads of keys, stages, uncompacted versions and deltas all report damage."""
         self.damage()
         whole = self.path / "kvs.sqlite"
         damaged = whole.read_bytes()
@@ -147,7 +150,7 @@ class LostStoreTests(SqliteCase):
         self.assertEqual(whole.read_bytes(), damaged)
 
     def test_a_snapshot_that_cannot_be_made_tells(self) -> None:
-        """Also where the record is gone."""
+        """The store reports damage also if its whole file is overwritten."""
         self.put(version(A, 1))
         self.storage.clean_up_idle()
         database = self.path / "kvs.sqlite"
@@ -161,7 +164,7 @@ class LostStoreTests(SqliteCase):
         self.assertEqual(len(self.told), 1)
 
     def test_a_commit_that_meets_damage_says_so(self) -> None:
-        """Not SQLite's words alone: they name no file."""
+        """The commit fails with our own error, since that of SQLite names no file."""
         self.damage()
         over = [version(B, n, f"k{n}", past={A: 1000}) for n in range(1, 50)]
         gone = [(A, n) for n in range(1, 50)]
@@ -172,7 +175,7 @@ class LostStoreTests(SqliteCase):
         self.assertIn("damaged", str(failure.value))
 
     def test_tending_that_meets_damage_says_so(self) -> None:
-        """It breaks the store as a read does."""
+        """Damage found by the idle clean-up is reported, and stops all commits."""
         self.stage(1, *run_of(B, range(1, 3000)))
         self.finish(self.commits.drop(1))
         self.damage()
@@ -180,7 +183,9 @@ class LostStoreTests(SqliteCase):
         self.assert_told()
 
     def test_maintenance_that_misses_the_files_says_so(self) -> None:
-        """Not SQLite's words alone: that it cannot open a file."""
+        """
+        The error names the removed file; SQLite only says that it cannot open one.
+        """
         self.put(version(A, 1))
         shutil.rmtree(self.path)
         self.storage._maintain(MaintenanceTask.CHECKPOINT)
@@ -188,7 +193,9 @@ class LostStoreTests(SqliteCase):
         self.assertIn(f"{self.path}/kvs.sqlite: was removed", str(failure.value))
 
     def test_what_is_damage(self) -> None:
-        """Damage, and a disk that cannot be read; no want of room, locks or memory."""
+        """
+        Corruption and read errors are damage; a lack of room, locks or memory is not.
+        """
         for name, wanted in (
             ("CORRUPT", True),
             ("CORRUPT_VTAB", True),

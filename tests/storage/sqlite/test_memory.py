@@ -44,7 +44,9 @@ class MemoryTests(StorageCase):
         return sum(one.size for one in self.storage._files.contents.values())
 
     def test_no_disk(self) -> None:
-        """It has no log and no disk, and its size is that of keys and values."""
+        """
+        A store in memory has no log and no disk; its size is that of keys and values.
+        """
         self.write(1)
         self.assertEqual((self.storage.log, self.storage.disk_space()), (None, None))
         self.assertEqual(self.storage.size_bytes, 2 * MIB + 4)
@@ -100,7 +102,7 @@ class MemoryTests(StorageCase):
         self.assertLessEqual(counts[-1], counts[0])
 
     def test_without_memfd(self) -> None:
-        """It also works on a system like macOS."""
+        """A store in memory also works without ``os.memfd_create``, as on macOS."""
         if hasattr(os, "memfd_create"):
             self.addCleanup(setattr, os, "memfd_create", os.memfd_create)
             del os.memfd_create

@@ -118,7 +118,10 @@ class LoggedTests(MemtableCase):
         self.assertNotIn([(A, 2)], [dots(siblings) for _, siblings in listing])
 
     def test_large_value_beside_the_log(self) -> None:
-        """Its pieces are transactions without a flush, and must not erase the log."""
+        """
+        Preloading a large value does not erase the log, since its transactions do not
+        flush the memtable.
+        """
         self.put(version(A, 2))
         self.successResultOf(self.storage.preload(b"1" * 2 * LARGE_BYTES))
         self.assertTrue(any((self.path / LOG_FILE).read_bytes()))
@@ -126,7 +129,10 @@ class LoggedTests(MemtableCase):
         self.assert_shows(1)
 
     def test_snapshot_of_an_unpublished_commit(self) -> None:
-        """It shows that commit whole, without rows of the memtable that it removes."""
+        """
+        A snapshot shows such a commit whole, without the rows of the memtable that the
+        commit removes.
+        """
         self.put(version(A, 2))
         large = version(A, 3, value=b"1" * 2 * memtable.SMALL_BYTES)
         assert self.storage._writer is not None
@@ -137,7 +143,10 @@ class LoggedTests(MemtableCase):
             )
 
     def test_removed_versions_leave_the_checksum(self) -> None:
-        """It is right if a commit brings the versions along, also a damaged one."""
+        """
+        The checksum is right if a commit carries the versions that it removes, even if
+        one of them is damaged.
+        """
         old = run_of(A, range(2, 22), keys=20)
         self.put(*old)
         for first, damaged in ((22, False), (42, True)):
@@ -174,7 +183,10 @@ class LoggedTests(MemtableCase):
         self.assertEqual(self.in_database(), 3)
 
     def test_commit_after_a_failed_one(self) -> None:
-        """It goes to the database, where it overwrites what the other has left."""
+        """
+        The next commit goes to the database, where it overwrites what the failed one
+        has left.
+        """
         large = version(A, 2, value=b"1" * 2 * memtable.SMALL_BYTES)
         with self.file_size_limit(4096):
             refused = self.storage.commit(self.commits.of(insert=[large]))
@@ -199,7 +211,10 @@ class ReleaseTests(MemtableCase):
     """Stores that release 0.7.0 has used."""
 
     def test_write_buffer(self) -> None:
-        """Its rows are read without a write, and the first commit moves them."""
+        """
+        The rows in an older release's write buffer are readable at once, and the first
+        commit moves them.
+        """
         self.put(version(A, 2, "a"), version(A, 3, "b"))
         self.close()
         with self.database() as connection:

@@ -89,7 +89,9 @@ class GiveBackTests(_Room):
         return size
 
     def test_at_rest_the_heap_is_trimmed(self) -> None:
-        """What commits have taken of it stays taken otherwise, as it is scattered."""
+        """
+        An idle store trims the heap, since scattered memory is not returned otherwise.
+        """
         trims: list[str] = []
         self.patch(file_space, "trim_heap", lambda: trims.append("trimmed"))
         self.put(version(A, 1, "k"))
@@ -98,7 +100,7 @@ class GiveBackTests(_Room):
         self.assertEqual(trims, ["trimmed"])
 
     def test_a_heap_can_be_trimmed(self) -> None:
-        """Or cannot, where the C library does not: then nothing happens."""
+        """``trim_heap`` raises no error, even if the C library cannot trim."""
         trim_heap()
         self.patch(heap, "_trim", None)
         trim_heap()
@@ -175,14 +177,17 @@ class GiveBackTests(_Room):
         self.assertIn("(stage=? AND rowid>? AND rowid<?)", plan[3])
 
     def test_rewrites_on_btrfs(self) -> None:
-        """They are avoided only there, and only while the disk is full."""
+        """The store avoids rewrites only on btrfs, and only while the disk is full."""
         reserve, found = self.storage._reserve, []
         for reserve.is_cow, reserve.missing_bytes in (True, 1), (True, 0), (False, 1):
             found.append(self.storage.avoids_rewrites)
         self.assertEqual(found, [True, False, False])
 
     def test_forgotten_connection(self) -> None:
-        """Its files are closed; the simulator drops thousands of stores."""
+        """
+        The garbage collector closes the files of a forgotten connection.  The simulator
+        needs that, since it drops thousands of stores.
+        """
         connection = connect(self.path / "kvs.sqlite")
         connection.execute("BEGIN IMMEDIATE")  # So closing it calls the rollback hook.
         cycle = list[object]([connection])
@@ -195,7 +200,9 @@ class GiveBackTests(_Room):
             self.assertTrue(other.in_transaction)
 
     def test_values_that_expire_together(self) -> None:
-        """Those that were read before are not passed over again."""
+        """
+        The search for expired values resumes behind those that it has already read.
+        """
         connection = connect(self.path / "kvs.sqlite")
         plan = connection.execute(f"EXPLAIN QUERY PLAN {EXPIRING}", (1, 1, 1))
         steps = [detail for *_, detail in plan]
@@ -333,7 +340,9 @@ class UpgradeTests(_Room):
         self.assertEqual(hashes, [(key, key_hash(key)) for key, _ in hashes])
 
     def test_the_log_is_measured_in_the_pages_of_its_store(self) -> None:
-        """Its limit also holds for an old store, whose pages are larger."""
+        """
+        The size of the WAL is also right for an old store, whose pages are larger.
+        """
         self.storage.open()
         self.assertEqual(self.query("PRAGMA page_size"), [(8192,)])
         size = self.storage.wal_bytes

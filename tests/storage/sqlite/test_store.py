@@ -94,7 +94,7 @@ class DiskTests(SqliteCase):
         self.assertEqual(len(self.storage.versions("large")), 2)
 
     def test_key_that_is_asked_for_twice(self) -> None:
-        """Its large value is left out, also if two queries would name it."""
+        """A large value is not read ahead, even if two queries would name its key."""
         self.patch(store, "KEYS_AT_ONCE", 1)
         self.put(version(A, 1, value=b"1" * (SMALL_VALUE_BYTES + 1)))
         siblings = PendingSiblings(self.storage)
@@ -124,7 +124,7 @@ class OldIndexTests(SqliteCase):
         super().setUp()
 
     def test_a_listing_reads_no_further_than_asked(self) -> None:
-        """It does not search all keys for the next tombstone."""
+        """A listing does not search all keys for the next tombstone."""
         self.put(*run_of(A, range(1, 2000), keys=2000))
         steps = count()
         self.storage._reader.set_progress_handler(lambda: next(steps) < 0, 1)
@@ -143,7 +143,10 @@ class JumpTests(SqliteCase):
         return next(steps)
 
     def test_no_search_for_the_siblings_of_each_key(self) -> None:
-        """Each would read another page of the index, among many tombstones."""
+        """
+        A listing does not search for each key's siblings: among many tombstones, each
+        search would read another page of the index.
+        """
         self.put(*run_of(A, range(1, 200)))
         self.restart()
         marked = self.searched()
@@ -151,7 +154,10 @@ class JumpTests(SqliteCase):
         self.assertLess(self.searched(), 0.8 * marked)
 
     def test_tombstone_beside_a_value(self) -> None:
-        """It is found after a commit, after a stage, and after a restart."""
+        """
+        A listing finds a value's concurrent tombstone after a commit, after a stage,
+        and after a restart.
+        """
         self.put(version(A, 1, "a"), version(A, 2, "b"))
         self.storage.clean_up_idle()
         self.put(tombstone(B, 1, "a"))
@@ -168,7 +174,7 @@ class ActorTests(SqliteCase):
     """The table of actors, without which no row can be read."""
 
     def test_new_actor_in_a_small_commit(self) -> None:
-        """Its name is stored with its first version."""
+        """The name of a new actor is stored with its first version."""
         self.finish(first := self.commits.of(insert=[version(A, 1)]))
         commit = self.commits.of(insert=[version(B, 1, "other")])
         # A commit with another record of the members would store names anyway.
@@ -299,7 +305,10 @@ class PublicationTests(SqliteCase):
         self.assertEqual(antichains.changed({}, upto, examined_max=9), ([], None))
 
     def test_who_was_in_a_commit_that_found_no_room_is_known_later(self) -> None:
-        """Although a dropped stage has been swept away in between."""
+        """
+        An actor that was new in a failed commit is stored with the next one, although a
+        dropped stage was swept in between.
+        """
         self.successResultOf(self.give(self.commits.of(insert=[version(A, 1)])))
         self.successResultOf(self.give(self.commits.part(1, run_of(B, range(1, 5001)))))
         dropped = self.storage.commit(self.commits.drop(1))
@@ -579,7 +588,7 @@ class ThreadTests(SqliteCase):
             self.assertEqual(self.held(), [(A, n)])
 
     def test_long_work_is_done_beside_commits(self) -> None:
-        """What may take long does not hold up what is written in turn."""
+        """Work given to ``run_beside`` does not hold up the thread that commits."""
         thread = StoreThread(self.reactor)
         go_on = threading.Event()
         beside = thread.run_beside(lambda: go_on.wait(WAIT_S))
@@ -594,7 +603,7 @@ class ThreadTests(SqliteCase):
         return self.reactor.wait_for(thread.run(call))
 
     def test_errors_come_back_to_the_caller(self) -> None:
-        """What fails on the thread fails the commit, and the thread goes on."""
+        """An error on the store's thread fails the commit, and the thread goes on."""
         above = version(C, 2**50)
         self.failureResultOf(self.give(self.commits.of(insert=[above])), ValueError)
         self.put(version(A, 1))

@@ -22,7 +22,9 @@ class LibraryTests(BulkCase):
         self.assertEqual(received.json["libraries"], [line_of("a"), deleted])
 
     def test_only_new(self) -> None:
-        """It replaces neither a library, nor a function of another one."""
+        """
+        A load of only new keys replaces neither a library nor another one's function.
+        """
         self.load(line_of("mine"))
         refused = self.load(line_of("mine", "g"), line_of("theirs"), if_none_match="*")
         self.assertEqual(refused.json["msg"], "line 2: Function f already exists")

@@ -300,7 +300,7 @@ class TimeTests(ServerCase):
             )
 
     def test_close_does_not_wait_for_ever(self) -> None:
-        """It waits for a running request until it is cancelled."""
+        """``close`` waits for a running request, until its caller cancels the wait."""
         self.resource.keep = True
         asked = self.send(GET)
         done = self.site.close(grace_s=5)

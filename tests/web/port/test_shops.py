@@ -107,13 +107,16 @@ class PatienceTests(ShopCase):
         self.assertEqual(self.upload(other), 408)
 
     def test_an_upload_that_stops(self) -> None:
-        """It is refused after a silence."""
+        """An upload gets 408 after ``SILENCE_S`` without a byte."""
         client = self.send(call(100_000), b"abc")
         self.wait(SILENCE_S + 2)
         self.assertEqual(Answer(client.heard).status, 408)
 
     def test_a_proxy_that_reads_slowly(self) -> None:
-        """It may pass on what it holds before it reads more, but no longer."""
+        """
+        A node waits as long as a proxy needs to pass its buffer on to a slow shop, and
+        then closes the connection.
+        """
         self.resource.size = MIB
         closing = call().replace(b"HTTP/1.1", b"HTTP/1.0")
         heads = call(), closing, call(path=b"/v1/follow")
@@ -154,7 +157,7 @@ class MemoryTests(SynchronousTestCase):
     """A thousand shops open and close many TLS connections."""
 
     def test_a_closed_connection_is_freed_at_once(self) -> None:
-        """Its TLS session does not wait for the garbage collector."""
+        """The TLS session is freed without the garbage collector."""
         protocol, context = Protocol(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         server = TlsServer(protocol, lambda: context, refuse=protocol.connectionMade)
         server.makeConnection(StringTransport())
@@ -171,7 +174,9 @@ class LimitTests(ShopCase):
     """One shop takes nothing from clients, and little from other shops."""
 
     def test_bodies(self) -> None:
-        """Large ones are refused at once above a limit, and small ones still pass."""
+        """
+        Above a limit, a shop's large bodies are refused at once; small ones still pass.
+        """
         self.assertEqual(self.send(call(30 * MIB)).heard, b"")
         self.assertIn(b"a has reached its limit", self.ask(call(30 * MIB)).body)
         self.assertEqual(self.send(call(30 * MIB, "b")).heard, b"")
@@ -180,14 +185,16 @@ class LimitTests(ShopCase):
         self.assertEqual(self.site.state.clients.body_bytes.used, 0)
 
     def test_chunked_bodies(self) -> None:
-        """They count while they arrive."""
+        """A chunked body counts towards the limit while it arrives."""
         self.send(call(32 * MIB))
         head = call().replace(b"Content-Length: 0", b"Transfer-Encoding: chunked")
         chunks = [b"100000\r\n%b\r\n" % bytes(MIB)] * 17
         self.assertEqual(self.ask(head, *chunks).status, 503)
 
     def test_connections(self) -> None:
-        """Idle ones make room; if all are busy, only this shop is refused."""
+        """
+        A shop's idle connections make room; if all are busy, only that shop is refused.
+        """
         idle = self.send(call())
         for _ in range(LIMIT):
             self.assertEqual(self.send(call(10)).heard, b"")
@@ -197,7 +204,7 @@ class LimitTests(ShopCase):
         self.assertEqual(self.ask(GET).status, 200)
 
     def test_answers(self) -> None:
-        """Unread ones keep a shop from getting more, until their connections end."""
+        """Unread answers keep a shop from getting more, until their connections end."""
         self.resource.size = 20 * MIB
         self.unread(call())
         self.unread(call())
