@@ -160,6 +160,6 @@ class ProxyTests(SynchronousTestCase):
 
 @slow
 class UpdatingProxyTests(ProxyTests):
-    """The same while a node of the last release runs."""
+    """The tests of proxies also pass while a node of the last release runs."""
 
     speaks = PROTOCOL_MIN

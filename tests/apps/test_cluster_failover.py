@@ -219,7 +219,7 @@ class ClusterFailoverTests(HostCase):
 
 
 class GroupFailoverTests(ClusterFailoverTests):
-    """The same with two groups; each round of a client uses both."""
+    """The failover tests run with two groups; each round of a client uses both."""
 
     groups = 2
 

@@ -183,7 +183,7 @@ class DrawnTests(FleetCase):
 
 @slow
 class HarshDrawnTests(HarshFleetCase):
-    """The same holds with the real dialler, and with the real limits."""
+    """Drawn histories also pass with the real dialler and the real limits."""
 
     @few
     @given(drawn.SLOW_LINES | drawn.IMPORTS, NODES, NODES, SEEDS)

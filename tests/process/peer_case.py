@@ -125,7 +125,7 @@ class RealCase(TestCase):
 
 
 class SecuredCase(RealCase):
-    """The same over TLS."""
+    """A ``RealCase`` whose port speaks TLS."""
 
     def setUp(self) -> None:
         """Make a certificate, listen."""

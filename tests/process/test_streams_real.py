@@ -79,7 +79,7 @@ class StreamTests(RealCase):
 
 
 class SecuredStreamTests(SecuredCase, StreamTests):
-    """The same over TLS."""
+    """The tests of streams run over TLS."""
 
     def client(self) -> http.client.HTTPConnection:
         """Return a client that speaks TLS."""

@@ -8,7 +8,7 @@ from twisted_kvs.service.healthcheck import where
 
 
 class WhereTests(SynchronousTestCase):
-    """It follows the variables that tell the node where to listen."""
+    """The health check follows the variables that tell the node where to listen."""
 
     def assert_asks(self, host: str, port: int, **environment: str) -> None:
         """With this environment it asks there."""

@@ -27,7 +27,7 @@ def shown(pieces: int, *, total: int = 0, is_shown: bool = True) -> list[str]:
 
 
 class ProgressTests(SynchronousTestCase):
-    """It is never in the way."""
+    """The progress line never gets in the way of other output."""
 
     def test_long(self) -> None:
         """The line is erased for a warning, and at the end."""

@@ -83,6 +83,6 @@ class Ext4Tests(WayOutCase):
 
 
 class XfsTests(Ext4Tests):
-    """The same on XFS."""
+    """The tests of a failed write run on XFS."""
 
     mkfs = ("mkfs.xfs",)

@@ -135,7 +135,7 @@ class _ImageCase(WayOutCase):
 
 
 class Ext4Tests(_ImageCase):
-    """It overwrites in place."""
+    """The disk has ext4, which overwrites in place."""
 
     mkfs = "mkfs.ext4", "-b4096"
 
@@ -147,13 +147,13 @@ class SmallBlockTests(_ImageCase):
 
 
 class XfsTests(_ImageCase):
-    """It keeps the last blocks to itself."""
+    """The disk has XFS, which keeps the last blocks to itself."""
 
     mkfs = ("mkfs.xfs",)
 
 
 class BtrfsTests(_ImageCase):
-    """It copies on write, and frees only whole extents."""
+    """The disk has btrfs, which copies on write and frees only whole extents."""
 
     mkfs = ("mkfs.btrfs",)
 

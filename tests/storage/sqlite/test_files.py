@@ -211,7 +211,7 @@ class ErasureTests(FilesCase):
 
 
 class CopyOnWriteTests(DamageTests):
-    """The same on btrfs, where the index of the log is in memory."""
+    """The tests of damage run as on btrfs, where the index of the log is in memory."""
 
     def setUp(self) -> None:
         disk = os.statvfs_result((4096, 4096, 2**23, 2**22, 2**22, 0, 0, 0, 0, 255))
