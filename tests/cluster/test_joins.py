@@ -56,7 +56,7 @@ class JoinTests(JoinCase):
         self.assertEqual(self.client().get(NEW, "k0"), "v")
 
     def test_a_new_proxy_does_not_copy_the_data(self) -> None:
-        """That would keep a replica busy, and the proxy would discard it all."""
+        """A copy would keep a replica busy, and the proxy would discard it all."""
         self.start(2, k=2, delta_part_versions_max=1)
         for number in range(60):
             self.client().put(self.names[0], f"k{number}", "v")
@@ -78,7 +78,7 @@ class JoinTests(JoinCase):
         self.assertEqual(self.cluster.versions(NEW), {"k0": "v"})
 
     def test_it_waits_for_a_member(self) -> None:
-        """Until then it is no store of its own, and founds no cluster."""
+        """Until a seed answers, the node neither serves alone nor founds a cluster."""
         self.start(3)
         self.simulation.injector.kill(0)
         node = self.join(NEW, self.names[0])
@@ -106,7 +106,7 @@ class JoinTests(JoinCase):
         self.assertEqual(self.flushLoggedErrors(), [])
 
     def test_two_new_nodes_found_no_cluster(self) -> None:
-        """Each names the other."""
+        """Two new nodes that name each other as seeds found no cluster."""
         self.start(2)
         self.join(NEW, NEXT)
         self.join(NEXT, NEW)
@@ -114,7 +114,9 @@ class JoinTests(JoinCase):
             self.assert_waits(name, "has not joined its cluster yet")
 
     def test_a_removed_node_stays_out(self) -> None:
-        """With its disk and without, until an operator adds it."""
+        """
+        A removed node stays out, with or without its disk, until an operator adds it.
+        """
         self.start(3)
         self.join(NEW, self.names[0])
         self.change_view(1, "remove", NEW)
@@ -128,7 +130,7 @@ class JoinTests(JoinCase):
         self.assert_joined(NEW)
 
     def test_a_removed_seed_stays_out(self) -> None:
-        """It would become a member again by adding a node."""
+        """A removed seed adds no node, because that would make it a member again."""
         self.start(3)
         self.change_view(1, "remove", self.names[0])
         self.join(NEW, self.names[0])
@@ -144,7 +146,7 @@ class JoinTests(JoinCase):
         self.assert_waits(NEW, "its view may be out of date")
 
     def test_a_member_that_has_lost_its_disk(self) -> None:
-        """It keeps its place, and the view does not change."""
+        """The member keeps its place, and the view does not change."""
         self.start(2)
         self.client().put(self.names[0], "k0", "v")
         view = self.join(NEW, self.names[0]).members.view
@@ -179,7 +181,10 @@ class FounderTests(JoinCase):
         self.cluster.advance(4)
 
     def test_without_its_disk(self) -> None:
-        """It refuses clients and says what to do, until a seed answers."""
+        """
+        A founder without its disk refuses clients and logs what to do, until a seed
+        answers.
+        """
         self.start(1)
         [first] = self.names
         self.join(NEW, first)
@@ -199,7 +204,7 @@ class FounderTests(JoinCase):
         self.assertEqual(self.cluster.versions(first), {"k0": "v"})
 
     def test_an_empty_seed_is_not_enough(self) -> None:
-        """A silent one may have the data."""
+        """A seed that is silent may have the data."""
         self.start(1)
         self.join(NEXT, NEW)
         self.found(NEW, [NEW], [NEXT, NOWHERE])

@@ -43,7 +43,7 @@ class SplitTests(ExcuseCase):
         self.assertEqual(self.cluster.versions(three), {"k0": "split"})
 
     def test_a_backup_from_before_two_splits(self) -> None:
-        """It is split at its start, and brings no deleted value back."""
+        """A restored store is split at its start, and brings no deleted value back."""
         history: list[Op] = list(
             parse("batch node=n0; advance milliseconds=50; backup node=n0")
         )
@@ -57,7 +57,9 @@ class SplitTests(ExcuseCase):
         self.assertEqual(simulation.cluster.versions(simulation.names[0]), {})
 
     def test_an_empty_disk_moves_no_replica(self) -> None:
-        """Its VIEW is turned for its group, but the order from before stays."""
+        """
+        The new node's ``VIEW`` is rotated for its group, but the earlier order stays.
+        """
         seed = next(n for n in range(9) if Placement(n).slot_range(2).number)
         simulation = Simulation(seed=seed, nodes=3, k=1).run(
             parse("split_all node=n0 groups=2 gap_ms=0; replace node=n2")
@@ -94,7 +96,7 @@ class SplitTests(ExcuseCase):
         self.assertTrue(some_seed_shows(has_a_gap, 20))
 
     def test_a_foreign_key_is_noticed(self) -> None:
-        """Here a split keeps all keys."""
+        """The checker fails a split that keeps the keys of other groups."""
         self.start(2)
         self.client().put(self.names[0], "spare", "v")
         self.cluster.disks[
@@ -188,7 +190,7 @@ class MoveTests(ExcuseCase):
             self.assertEqual(simulation.events["moved"], 6)
 
     def test_a_successor_that_does_not_hear_the_replica(self) -> None:
-        """It does not serve without data after 3 s."""
+        """The successor does not begin to serve without data after 3 s."""
         self.start(3, k=1)
         one, two, _ = self.names
         client = self.client()

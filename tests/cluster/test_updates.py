@@ -41,7 +41,9 @@ class UpdateTests(ClusterCase):
         self.simulation.injector.replace(index)
 
     def test_the_last_update_raises_the_version(self) -> None:
-        """Until then all nodes talk as before, and name those that are older."""
+        """
+        Until the last update, all nodes use the old version and name the older nodes.
+        """
         client = self.client()
         for index, name in enumerate(self.names):
             client.put(name, "k", f"{index}")
@@ -60,7 +62,9 @@ class UpdateTests(ClusterCase):
             )
 
     def test_a_node_is_put_back_while_another_is_older(self) -> None:
-        """It has its data, and the others do not wait for it in vain."""
+        """
+        A downgraded node has its data, and the version rises after its next update.
+        """
         for index in (0, 1, 2):
             self.simulation.injector.update(index)
         self.client().put(self.names[1], "k", "v")
@@ -75,7 +79,10 @@ class UpdateTests(ClusterCase):
         self.assertEqual(self.versions(), {PROTOCOL_VERSION})
 
     def test_a_dead_member_counts(self) -> None:
-        """It may come back as it was; to remove it lets the others go on."""
+        """
+        A dead member may return with the old release, so the version rises only after
+        its removal.
+        """
         self.simulation.injector.kill(3)
         for index in (0, 1, 2):
             self.simulation.injector.update(index)
@@ -86,7 +93,10 @@ class UpdateTests(ClusterCase):
         self.assertEqual(self.versions(), {PROTOCOL_VERSION})
 
     def test_a_node_that_missed_the_update_is_refused(self) -> None:
-        """It does not count as alive, and what only it has comes with its update."""
+        """
+        An outdated node cannot be added.  The writes that only it has arrive after its
+        update.
+        """
         alone = self.names[3]
         self.simulation.injector.partition(0b1000)
         self.client().put(alone, "k", "only here")
@@ -138,7 +148,7 @@ class UpdateTests(ClusterCase):
         self.assertEqual(self.versions(), {PROTOCOL_MIN})
 
     def test_a_new_node_that_was_cut_off(self) -> None:
-        """It takes its cluster for a new one until it returns; its writes stay."""
+        """The node takes its cluster for a new one until the heal; its writes stay."""
         injector = self.simulation.injector
         for index in (0, 1):
             injector.update(index)
@@ -153,7 +163,7 @@ class UpdateTests(ClusterCase):
             self.assertEqual(self.client().get(name, "k"), "v")
 
     def test_a_new_proxy_forwards_to_older_replicas(self) -> None:
-        """Its first write succeeds, although it has heard none of them yet."""
+        """The proxy's first write succeeds, although it has heard no replica yet."""
         self.simulation.injector.update(3)
         self.replace_cut_off(3)
         self.cluster.advance(self.cluster.settings.start_hold_s)
@@ -164,7 +174,7 @@ class UpdateTests(ClusterCase):
         self.assertEqual(self.client().get(self.names[0], "k"), "v")
 
     def test_a_node_with_data_is_added(self) -> None:
-        """That it has run alone does not lock out the older members."""
+        """A new node that has run alone does not lock out the older members."""
         self.simulation.injector.update(0)
         self.cluster.start_alone(FRESH)
         self.client().put(FRESH, "k", "v")
@@ -263,7 +273,7 @@ class NewClusterTests(ClusterCase):
         self.assertEqual(format_of(self.cluster, FRESH), STORE_FORMAT)
 
     def test_a_lone_node_is_updated_on_a_full_disk(self) -> None:
-        """Its store gets the new format when there is room again."""
+        """The store gets the new format when there is room again."""
         self.update_lone_node(is_full=True)
         self.assertEqual(format_of(self.cluster, FRESH), FORMAT_RELEASED)
         self.cluster.disks[FRESH].full = False

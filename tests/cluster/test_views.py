@@ -32,7 +32,7 @@ class ViewTests(ClusterCase):
         self.assertEqual(self.cluster.nodes[FRESH].members.k, 3)
 
     def test_a_removed_node_says_so_and_its_place_is_taken(self) -> None:
-        """Its clients get 410, and other nodes no longer ask it."""
+        """The clients of a removed node get 410, and other nodes no longer ask it."""
         self.start(4)
         self.client().put(self.names[0], "k0", "v")
         self.change_view(2, "remove", self.names[0])
@@ -47,7 +47,7 @@ class ViewTests(ClusterCase):
         self.assertEqual(self.cluster.network.traffic.messages, quiet)
 
     def test_a_node_that_was_removed_while_away_hands_over_its_writes(self) -> None:
-        """It learns that it is out, and what only it had is not lost."""
+        """The node learns of its removal, and the writes that only it had survive."""
         self.start(4)
         self.simulation.injector.partition(0b0001)
         self.client().put(self.names[0], "k0", "only here")
@@ -75,7 +75,7 @@ class ViewTests(ClusterCase):
             self.assertEqual(members, {one, three})
 
     def test_a_replica_that_is_moved_hands_its_place_and_data_over(self) -> None:
-        """It answers all the time, and is a proxy without data in the end."""
+        """The moved node answers all the time, and ends as a proxy without data."""
         self.start(4)
         one = self.names[0]
         self.client().put(one, "k0", "v")
@@ -89,7 +89,9 @@ class ViewTests(ClusterCase):
         self.assertRaises(BadRequest, self.change_view, 0, "last", FRESH)
 
     def test_a_move_does_not_undo_a_removal_that_its_node_has_missed(self) -> None:
-        """It is refused during the partition, and until the views are equal again."""
+        """
+        A move is refused during the partition, and until the views are equal again.
+        """
         self.start(4)
         one, two, three, four = self.names
         self.simulation.injector.partition(0b1000)
@@ -104,7 +106,10 @@ class ViewTests(ClusterCase):
         self.assertEqual(self.node(3).members.view.order, (three, four, one))
 
     def test_changes_that_are_none_change_nothing(self) -> None:
-        """To add a member or remove a former one is well; other nonsense is not."""
+        """
+        Adding a member or removing a former one succeeds.  Changes that name an unknown
+        node, or remove the last member, are refused.
+        """
         self.start(3)
         one, two, three = self.names
         self.assertEqual(self.change_view(0, "add", two).alive, 3)
@@ -117,7 +122,10 @@ class ViewTests(ClusterCase):
         self.assertEqual(self.node(0).members.view.order, (one,))
 
     def test_nodes_that_are_far_are_added_and_told(self) -> None:
-        """0.4 s there and back: no member is believed dead, and it takes no second."""
+        """
+        With a round trip of 0.4 s, no member is believed dead, and the change takes
+        less than a second.
+        """
         self.start(2)
         self.cluster.start_alone(FRESH)
         self.cluster.network.faults.delay_s = (0.2, 0.21)
@@ -142,7 +150,9 @@ class ViewTests(ClusterCase):
         self.assertNotIn(four, self.cluster.nodes[two].members.view.members)
 
     def test_a_disk_that_is_too_slow_is_told_in_time(self) -> None:
-        """Not before the members that answered can know the change."""
+        """
+        A change that a slow disk holds up is refused as overloaded within a second.
+        """
         self.start(4)
         one, _, three, four = self.names
         self.cluster.advance(5)
@@ -245,7 +255,7 @@ class SuccessorTests(ClusterCase):
         self.assertFalse(reader.stale)
 
     def test_a_successor_that_cannot_reach_its_predecessor_says_so(self) -> None:
-        """Until the data has come, or the predecessor has been silent for long."""
+        """The successor's answers are stale until the data has arrived."""
         self.start(3, k=1)
         one, two, _ = self.names
         self.client().put(one, "k0", "v")
@@ -263,7 +273,10 @@ class SuccessorTests(ClusterCase):
         self.assertFalse(reader.stale)
 
     def test_a_dead_predecessor_is_not_waited_for(self) -> None:
-        """Its place is taken at once, and for sure when it must be dead."""
+        """
+        The successor answers at once.  Its answers are stale until the predecessor is
+        believed dead.
+        """
         self.start(3, k=1)
         self.cluster.advance(3)
         self.simulation.injector.kill(0)
@@ -291,7 +304,7 @@ class SuccessorTests(ClusterCase):
         self.assertEqual(self.client().get(one, "k0"), "new")
 
     def test_a_restored_node_without_peers_is_not_sure(self) -> None:
-        """It answers, and says that this may be old."""
+        """The node answers, and marks its answers as stale until the heal."""
         self.start(3, k=1)
         self.client().put(self.names[0], "k0", "old")
         self.cluster.advance(3)
@@ -309,7 +322,7 @@ class SuccessorTests(ClusterCase):
 
 @slow
 class LateSuccessorTests(ClusterCase):
-    """What a successor lacks it never denies: it flags its answers until it has it."""
+    """A successor marks its answers as stale until it has all data."""
 
     def write_many(self, at: Name) -> None:
         """Write more than fits into a few parts of a delta."""
@@ -335,7 +348,10 @@ class LateSuccessorTests(ClusterCase):
         self.fail("the data did not come")
 
     def test_a_successor_restarts_while_it_receives(self) -> None:
-        """It does not remember which members left, and asks all of them."""
+        """
+        After its restart the successor does not know which members left, and asks all
+        of them.
+        """
         one, two, three = (parse_name(f"10.0.0.{n}:8080") for n in (9, 10, 11))
         self.write_many(one)
         self.change_view(2, "remove", one)
@@ -344,7 +360,10 @@ class LateSuccessorTests(ClusterCase):
         self.assert_sure_with_all(two, three)
 
     def test_the_replica_is_removed_right_after_its_restart(self) -> None:
-        """It did not serve yet when it was last heard, but had all."""
+        """
+        The successor gets all data, although the old replica did not serve yet when it
+        was last heard.
+        """
         one, two, three = (parse_name(f"10.0.0.{n}:8080") for n in (9, 10, 11))
         self.write_many(one)
         self.simulation.injector.restart(0)
@@ -353,7 +372,10 @@ class LateSuccessorTests(ClusterCase):
         self.assert_sure_with_all(two, three)
 
     def test_the_asked_node_does_not_reach_the_old_replica(self) -> None:
-        """It says that it is dead, and the successor knows better."""
+        """
+        The successor gets all data, although the asked node reports the old replica as
+        dead.
+        """
         one, two, _ = (parse_name(f"10.0.0.{n}:8080") for n in (9, 10, 11))
         self.write_many(one)
         self.simulation.injector.cut(0, 2, True)
@@ -362,7 +384,10 @@ class LateSuccessorTests(ClusterCase):
         self.assert_sure_with_all(two)
 
     def test_the_first_member_returns_to_one_that_stood_in(self) -> None:
-        """Which has what was written meanwhile, though it never served for sure."""
+        """
+        The first member gets the stand-in's writes, although the stand-in never served
+        without the stale flag.
+        """
         self.start(3, k=1, delta_part_versions_max=10)
         one, two, _ = self.names
         self.cluster.advance(1)
@@ -382,7 +407,7 @@ class LastMemberTests(ClusterCase):
     """A view always has a member, whatever was removed on which side of a cut."""
 
     def test_members_that_remove_each_other_in_a_circle(self) -> None:
-        """All stay, with all data."""
+        """All members stay, with all data."""
         self.start(3)
         self.client().put(self.names[0], "k0", "v")
         self.cluster.advance(1)
@@ -400,7 +425,7 @@ class LastMemberTests(ClusterCase):
             self.assertEqual(set(self.replicas(name)), set(self.names))
 
     def test_a_removed_node_that_adds_another_is_a_member_again(self) -> None:
-        """And the one that had stayed stays."""
+        """Both removed nodes become members, and the remaining member stays one."""
         self.start(3)
         one, two, three = self.names
         self.change_view(0, "remove", two)
@@ -452,7 +477,7 @@ class LastMemberTests(ClusterCase):
         self.assertTrue(all(FRESH in node.members.view.members for node in replicas))
 
     def test_both_sides_also_remove_a_dead_machine(self) -> None:
-        """It was removed last, and is not the only member after the partition."""
+        """The dead machine was removed last, but does not end as the only member."""
         self.start(5)
         self.client().put(self.names[0], "k0", "v")
         self.cluster.advance(1)
@@ -485,7 +510,7 @@ class LastMemberTests(ClusterCase):
             self.assertEqual(self.client().get(name, "k0"), "v")
 
     def test_a_removed_node_that_was_emptied_is_left_alone(self) -> None:
-        """It runs alone now, and does not learn that it was removed elsewhere."""
+        """The emptied node runs alone, and does not learn of its earlier removal."""
         self.start(3)
         gone = self.names[2]
         self.simulation.injector.kill(2, False)
@@ -500,7 +525,7 @@ class RemovalAndCompactionTests(ClusterCase):
     """Compaction waits for the last writes of a removed member (R12)."""
 
     def test_a_report_from_before_the_removal_does_not_count(self) -> None:
-        """Its member may have fetched those writes since."""
+        """The reporting member may have fetched writes of the removed node since."""
         self.start(3)
         self.client().put(self.names[0], "k", "v")
         self.cluster.advance(3)

@@ -23,7 +23,7 @@ class UnreadTests(CappedCase):
 
     @slow
     def test_expired_values(self) -> None:
-        """They neither block writes nor push out live keys."""
+        """Expired values neither block writes nor push out live keys."""
         for policy in "noeviction", "allkeys-lru":
             self.start_capped(policy, 3)
             self.fill("session", 40)
@@ -35,7 +35,10 @@ class UnreadTests(CappedCase):
             self.assertEqual(self.figures()["evicted_keys"], 0)
 
     def test_expired_list(self) -> None:
-        """Its rows take no room, although they wait for the absent member."""
+        """
+        The rows of an expired list take no room, although they wait for the absent
+        member.
+        """
         self.start_capped("noeviction", 2)
         self.ask("RPUSH", "list", *[VALUE] * 80)
         self.ask("EXPIRE", "list", 6)
@@ -44,7 +47,7 @@ class UnreadTests(CappedCase):
         self.fill("k", 90)
 
     def test_list_with_a_ttl(self) -> None:
-        """Its rows count until it expires."""
+        """The rows of a list count until it expires."""
         self.start_capped("noeviction")
         self.ask("RPUSH", "list", *[VALUE] * 110)
         self.ask("EXPIRE", "list", 1000)
@@ -64,7 +67,9 @@ class UnreadTests(CappedCase):
         self.assertTrue(rows.sweep_at_cap())
 
     def test_row_that_is_stored_early(self) -> None:
-        """It is subtracted once, although the store shows it before its commit ends."""
+        """
+        A row is subtracted once, although the store shows it before its commit ends.
+        """
         self.start_capped("allkeys-lru")
         node, disk = self.node(0), self.cluster.disks[self.names[0]]
         disk.delay_s = 0.5, 0.5
@@ -111,14 +116,17 @@ class FullTests(CappedCase):
         self.assert_refused(self.ask("SET", "new", 1), "OOM")
 
     def test_write_that_frees_room(self) -> None:
-        """It is taken at both ports; one that adds data is not."""
+        """Both ports take a write that frees room, and refuse one that adds data."""
         self.assertEqual(self.ask("SET", "key", VALUE[:500]), "OK")
         self.assertEqual(self.client().put(self.names[0], "key", 1).status, 200)
         self.assertEqual(self.client().put(self.names[0], "key", 10).status, 507)
         self.assert_refused(self.ask("APPEND", "key", VALUE), "OOM")
 
     def test_script_that_has_written(self) -> None:
-        """It goes on, as in Redis; one that begins by adding data does not."""
+        """
+        A script that has written goes on, as in Redis.  One that begins by adding data
+        is refused.
+        """
         self.assertEqual(
             self.ask("EVAL", RESERVE, 2, "jobs", "taken"), b"0" + VALUE.encode()
         )
@@ -126,6 +134,6 @@ class FullTests(CappedCase):
         self.assert_refused(self.ask("EVAL", adds, 0), "OOM")
 
     def test_deleted_list(self) -> None:
-        """Its room is free for the next command."""
+        """The room of a deleted list is free for the next command."""
         self.ask("DEL", "jobs")
         self.assertEqual(self.ask("SET", "new", "v" * (CAP // 2)), "OK")

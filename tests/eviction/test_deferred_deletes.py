@@ -57,7 +57,7 @@ class DeferredTests(CappedCase):
         self.assertEqual(self.ask("SCARD", "k"), 2)
 
     def test_empty_zpop(self) -> None:
-        """The same for a sorted set."""
+        """A ZPOPMIN that returns nothing removes nothing."""
         self.begin("ZADD k 1 a 2 b")
         self.read_far()
         self.evict()
@@ -114,7 +114,7 @@ class DeferredTests(CappedCase):
         self.assertEqual(self.ask("HLEN", "k"), 3)
 
     def test_rows_of_overtaken_list(self) -> None:
-        """They do not count for the cap."""
+        """The rows of an overtaken list do not count for the cap."""
         self.begin("RPUSH k " + " ".join([VALUE] * 60))
         self.far("EXPIRE", "k", 2000)
         self.evict()
@@ -125,7 +125,7 @@ class DeferredTests(CappedCase):
         self.assertLess(self.figures()["bytes"], 5000)
 
     def test_pages_of_overtaken_hash(self) -> None:
-        """They leave the disk."""
+        """The pages of an overtaken hash leave the disk."""
         self.begin("HSET k " + " ".join(f"{n} {VALUE}" for n in range(60)))
         self.read_far()
         self.evict()
@@ -159,7 +159,7 @@ class DeferredTests(CappedCase):
         self.assertEqual(self.ask("GET", "k"), b"new")
 
     def test_watch_without_policy(self) -> None:
-        """Nor does it abort a WATCH."""
+        """A GETDEL that finds nothing does not abort a WATCH."""
         self.start_capped("noeviction", 2, data_bytes_max=None)
         self.ask("SET", "k", 1, "PX", 50)
         self.cluster.advance(0.1)

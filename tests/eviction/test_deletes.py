@@ -55,7 +55,7 @@ class DeleteTests(CappedCase):
         return [key for key in WRITES if self.far("EXISTS", key)]
 
     def test_each_command(self) -> None:
-        """For each type."""
+        """Each command that deletes wins against a renewal, for each type."""
         for name, *rest in map(
             str.split,
             ("DEL", "UNLINK", "GETDEL", "EXPIRE 0", "PEXPIREAT 5 LT", "GETEX EXAT 1"),
@@ -68,7 +68,7 @@ class DeleteTests(CappedCase):
             self.assertEqual(self.left(), [], name)
 
     def test_http(self) -> None:
-        """So does DELETE."""
+        """An HTTP DELETE of an evicted key wins against a renewal."""
         self.begin()
         self.renew()
         self.evict()
@@ -78,7 +78,7 @@ class DeleteTests(CappedCase):
         self.assertEqual(self.left(), [])
 
     def test_after_a_restart(self) -> None:
-        """Even if nothing is left of the eviction."""
+        """A delete wins against a renewal even if nothing is left of the eviction."""
         self.begin(tombstone_bytes_min=1)
         self.renew()
         self.evict()
@@ -109,7 +109,10 @@ class DeleteTests(CappedCase):
         self.assertEqual(set(WRITES).difference(self.left()), {"set", "hash"})
 
     def test_concurrent_changes(self) -> None:
-        """Only these stay, as without the eviction; also after another value."""
+        """
+        Only the concurrent changes survive a delete, as without the eviction, even if
+        the key has had another value since.
+        """
         self.begin()
         self.far("INCR", "counter")
         self.far("RPUSH", "long-list", "new")
@@ -131,7 +134,10 @@ class DeleteTests(CappedCase):
             self.assertEqual(self.ask("HKEYS", key), [b"seen"])
 
     def test_no_delete(self) -> None:
-        """What is only read survives, but for sequences; the record of it goes."""
+        """
+        An evicted key that the other side has read survives, unless it is a list or a
+        stream.  The record of the deferred delete goes.
+        """
         self.begin()
         self.far("TOUCH", *WRITES)
         self.evict()

@@ -18,7 +18,7 @@ class ListTests(CappedCase):
         self.cut_off(2)
 
     def test_evicted_list_makes_room(self) -> None:
-        """Its rows go, in several slices, and no other key or list does."""
+        """The rows of an evicted list go in several slices, and no other key goes."""
         self.begin("allkeys-lru", data_bytes_max=12 * CAP)
         for _ in range(5):
             self.ask("RPUSH", "old", *[VALUE * 2] * 100)
@@ -32,7 +32,7 @@ class ListTests(CappedCase):
         self.assertLessEqual(self.figures(1)["bytes"], 12 * CAP)
 
     def test_list_in_use_stays_whole(self) -> None:
-        """Its rows are the oldest versions, but are never chosen."""
+        """The rows of a list in use are the oldest versions, but are never evicted."""
         self.begin("allkeys-lru")
         self.ask("RPUSH", "list", *[VALUE] * 30)
         for number in range(5):

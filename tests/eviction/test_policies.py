@@ -27,7 +27,9 @@ class RefusalTests(CappedCase):
         self.cluster.advance(1)
 
     def test_writes_fail(self) -> None:
-        """At the primary, another replica and a proxy; nothing is evicted."""
+        """
+        Writes fail at the primary, another replica and a proxy; nothing is evicted.
+        """
         script = "redis.call('get', 'last') redis.pcall('set', 'new', 1)"
         for at in (0, 1, 3):
             for command in ("SET", "new", 1), ("INCR", "new"), ("EVAL", script, 0):
@@ -39,7 +41,7 @@ class RefusalTests(CappedCase):
         self.assertTrue(self.figures()["refuses_writes"])
 
     def test_removals_work(self) -> None:
-        """So do reads and TTLs, and after a delete there is room again."""
+        """Removals and TTLs work at the cap, and a delete makes room again."""
         self.assertEqual(self.ask("SREM", "set", "a"), 1)
         self.assertIn(self.ask("SPOP", "set"), (b"b", b"c"))
         self.assertEqual(self.ask("EXPIRE", "k0000", 100), 1)

@@ -57,7 +57,10 @@ class PartitionTests(CappedCase):
         self.ask("DEL", *self.held()[:10])
 
     def test_concurrent_write_wins(self) -> None:
-        """Although the eviction is later, and the writer's clock is an hour behind."""
+        """
+        A concurrent write wins although the eviction is later, and the writer's clock
+        is an hour behind.
+        """
         self.cluster.set_skew(self.names[2], -3600 * 10**6)
         self.ask_other("SET", "key", "second")
         self.evict_all()
@@ -101,7 +104,10 @@ class PartitionTests(CappedCase):
                 self.assertLess(self.figures(at)["tombstone_bytes"], CAP / 2)
 
     def test_space_is_bounded(self) -> None:
-        """On both sides, however long it lasts; afterwards nothing is left over."""
+        """
+        Space is bounded on both sides, however long the partition lasts.  Afterwards
+        nothing is left over.
+        """
         self.churn(0, 2)
         self.assertEqual(self.figures()["bypassed"], [self.names[2]])
         self.heal()
@@ -110,7 +116,10 @@ class PartitionTests(CappedCase):
             self.assertEqual((figures["tombstone_bytes"], figures["bypassed"]), (0, []))
 
     def test_no_older_value_after_a_long_time(self) -> None:
-        """Also if its tombstone is gone and the nodes restart."""
+        """
+        An older value stays away even if the eviction's tombstone is gone and the nodes
+        restart.
+        """
         self.ask_other("SET", "key", "second")
         self.ask("SET", "key", "third")
         self.churn(0)

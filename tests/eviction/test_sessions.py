@@ -28,7 +28,9 @@ class SessionTests(CappedCase):
         return self.far.ask("MGET", "used", "ended", "changed")
 
     def test_in_use(self) -> None:
-        """Its TTL stays; a delete or a write of the other side still wins."""
+        """
+        A key in use keeps its TTL.  A delete or a write of the other side still wins.
+        """
         for policy in "allkeys-lru", "volatile-lru":
             self.begin(policy)
             ends_at = self.far.ask("PEXPIRETIME", "used")

@@ -64,7 +64,7 @@ class WaitingTests(CappedCase):
         self.assertEqual(self.node(0).replication.compactor.rows.orphaned_bytes, 0)
 
     def test_many_keys(self) -> None:
-        """They are more than the sweeper lists one by one."""
+        """The waiting rows belong to more keys than the sweeper lists one by one."""
         self.check([f"k{number}" for number in range(COUNT)])
 
     def test_one_key(self) -> None:
@@ -87,7 +87,7 @@ class OrphansTests(SynchronousTestCase):
         self.assertLess(tracemalloc.get_traced_memory()[0], 300 * count)
 
     def test_shortcut_skips_only_counted_orphans(self) -> None:
-        """It ends when a row arrives before it, or when a tree comes back."""
+        """The shortcut ends when a row arrives before it, or when a tree comes back."""
         orphans = Orphans()
         for number in range(MANY):
             orphans.put("k", bytes([number]), Orphan({}, 1, f"k{number:02}"))

@@ -47,7 +47,7 @@ class AbsenceTests(CappedCase):
         self.assertEqual(self.disk.usage.data, before)
 
     def test_tombstones_refuse_no_write(self) -> None:
-        """Not even if they take more than the cap."""
+        """A write succeeds even if tombstones take more space than the cap."""
         keys = [f"k{number}" for number in range(2000)]
         self.ask("MSET", *[word for key in keys for word in (key, "v")])
         self.ask("DEL", *keys)
@@ -55,7 +55,7 @@ class AbsenceTests(CappedCase):
         self.assertEqual(self.ask("SET", "new", 1), "OK")
 
     def test_expired_values_free_their_space(self) -> None:
-        """They still hide the older writes of the other side."""
+        """Freed values still hide the older writes of the other side."""
         before = self.disk.usage.data
         self.ask_other("SET", "page0000", "older")
         self.fill("page", 20, "EX", 1)
@@ -73,7 +73,10 @@ class AbsenceTests(CappedCase):
         self.assertEqual(self.ask("HLEN", "session"), 2)
 
     def test_delete_after_expiry(self) -> None:
-        """It wins against a renewal, also after the member's slow clock has passed."""
+        """
+        A delete of an expired key wins against a renewal, even after the member's slow
+        clock has passed the expiry.
+        """
         self.heal()
         for key in "redis", "http":
             self.ask("SET", key, VALUE, "EX", 20)
@@ -110,7 +113,9 @@ class AbsenceTests(CappedCase):
         self.assertEqual(page, [b"0", [key.encode() for key in kept]])
 
     def test_seals_do_not_hurry_other_replicas(self) -> None:
-        """After a heal, their passes leave the event loop to clients."""
+        """
+        After a heal, the passes of other replicas leave the event loop to clients.
+        """
         keys = [f"k{number}" for number in range(500)]
         self.ask("MSET", *[word for key in keys for word in (key, "v")])
         self.ask("DEL", *keys)
@@ -131,7 +136,9 @@ class AbsenceTests(CappedCase):
         self.assertLess(len(self.disk.versions("open")[0].value or b""), 200)
 
     def test_fields_of_two_writers(self) -> None:
-        """Each drops its own removed totals, although the key always has siblings."""
+        """
+        Each writer drops its own removed totals, although the key always has siblings.
+        """
         for number in range(12):
             self.cluster.network.heal()
             self.cluster.advance(4)
@@ -150,7 +157,9 @@ class SecondAbsenceTests(CappedCase):
     """The replica that seals dies while another member is away."""
 
     def test_expired_values_go_on_being_freed(self) -> None:
-        """Its successor reads all tombstones in vain, and does not rest after that."""
+        """
+        The next replica reads all tombstones in vain, and does not rest after that.
+        """
         self.start_capped("noeviction", 3, compact_versions=5, compact_pause_s=0.1)
         self.cut_off(2)
         for number in range(200):
@@ -168,7 +177,10 @@ class HealTests(CappedCase):
     """The tombstones of an absence are sealed and dropped after it."""
 
     def test_other_replicas_keep_up_with_the_seals(self) -> None:
-        """They have read the tombstones in vain, but do not rest once seals arrive."""
+        """
+        The other replicas have read the tombstones in vain, but do not rest once seals
+        arrive.
+        """
         self.start_capped("noeviction", 2, compact_versions=5, compact_pause_s=0.1)
         self.cut_off(1)
         for number in range(200):
@@ -200,7 +212,10 @@ class ResumeTests(CappedCase):
         self.cut_off(1)
 
     def test_own_disk(self) -> None:
-        """It becomes the primary of its side; HTTP answers are stale until the heal."""
+        """
+        With its own disk the node becomes the primary of its side.  Its HTTP answers
+        are stale until the heal.
+        """
         self.restart(1)
         self.cluster.advance(3)
         ask, client = self.connect(1).ask, self.client()
@@ -213,7 +228,7 @@ class ResumeTests(CappedCase):
         )
 
     def test_empty_disk(self) -> None:
-        """Without its data it would grant every lock."""
+        """A node without its data does not resume, since it would grant every lock."""
         self.cluster.kill(self.names[1], keep_disk=False)
         self.cluster.start([self.names[1]], view=self.names)
         self.cluster.advance(20)
@@ -224,7 +239,7 @@ class RolesTests(CappedCase):
     """R15: which of the nodes beyond the first K resume."""
 
     def test_former_stand_in(self) -> None:
-        """A proxy that still has the data of its time as a replica does not."""
+        """A proxy does not resume, even if it has the data of its time as a replica."""
         self.start_capped("noeviction", 4)
         self.cut_off(0)
         self.assertTrue(self.node(3).replication.standing.serves)
@@ -235,7 +250,9 @@ class RolesTests(CappedCase):
         self.assertFalse(self.node(3).replication.standing.serves)
 
     def test_stand_in(self) -> None:
-        """A node does that was a replica until it restarted, as that of a site is."""
+        """
+        A node resumes if it was a replica until it restarted, as a site's replica is.
+        """
         self.start_capped("noeviction", 4)
         self.cut_off(0)
         self.cut_off(3)

@@ -94,7 +94,10 @@ class ExpiredTests(CappedCase):
         self.assertEqual(self.ask("EXEC"), ["OK"])
 
     def test_event_of_a_freed_value(self) -> None:
-        """It is an eviction only for a node by whose clock it has not expired."""
+        """
+        Freeing a value is an eviction only for a node by whose clock the value has not
+        expired.
+        """
         self.ask("SET", "key", VALUE, "EX", 1)
         self.cluster.advance(16)
         old, freed = [self.cluster.disks[self.names[n]].versions("key") for n in (2, 0)]
@@ -118,7 +121,7 @@ class ExpiredTests(CappedCase):
         self.assertLess(taken[1], taken[0] + 40)
 
     def test_many_with_one_expiry(self) -> None:
-        """All are freed, also if they take several queries."""
+        """All expired values are freed, even if they take several queries."""
         self.patch(api, "OUTLINES_MAX", 2)
         at_s = self.cluster.wall_us(self.names[0]) // 10**6 + 3
         self.fill("late", 4, "EXAT", at_s)
@@ -170,7 +173,10 @@ class EvictedTests(CappedCase):
         self.assertEqual(self.ask("LRANGE", "list", 0, -1), wanted)
 
     def test_eviction_of_a_crdt_stays(self) -> None:
-        """Else its node would use an old writer id, and remove what it forgot."""
+        """
+        Without the eviction, the node would use an old writer id, and remove the fields
+        that it forgot.
+        """
         self.ask("HSET", "hash", "a", 1)
         self.shift(1)
         self.ask("HSET", "hash", "b", 1)
@@ -184,7 +190,10 @@ class EvictedTests(CappedCase):
         self.assertEqual(self.ask("HGET", "hash", "b"), b"1")
 
     def test_record_ends_member_by_member(self) -> None:
-        """One that is back keeps its new writes; the other's are still outdated."""
+        """
+        A member that is back keeps its new writes, while those of the absent one are
+        still outdated.
+        """
         self.shift(1, 2)
         self.connect(2).ask("SET", "key", "older")
         self.ask("SET", "key", "newer")

@@ -261,10 +261,13 @@ class DemotionTests(RedisCase):
         self.assertEqual(self.connect(1).ask("GET", "id"), str(taken).encode())
 
     def test_first_command(self) -> None:
-        """It has waited for a pull, too.  A replica runs it, once."""
+        """
+        A connection's first command has also waited for a pull.  A replica runs it,
+        once.
+        """
         self.increment_during_move()
 
     def test_later_command(self) -> None:
-        """It was queued without being routed.  A replica runs it, once."""
+        """A later command was queued without being routed.  A replica runs it, once."""
         self.line.ask("GET", "id")
         self.increment_during_move()

@@ -62,7 +62,7 @@ class TombstoneTests(DeleteCase):
         self.assertEqual((self.dots(a), self.dots(b)), (0, 0))
 
     def test_a_member_that_reports_nothing_holds_up_compaction(self) -> None:
-        """While one has not reported, tombstones and pasts stay."""
+        """Tombstones and pasts stay while a member has not reported."""
         a, b, away = self.stations(3)
         a.put(value=b'"v"')
         a.put(value=None, at=5)
@@ -126,7 +126,7 @@ class ReturnTests(DeleteCase):
         self.assertEqual((backup.value(), self.dots(backup)), (None, 0))
 
     def test_h11_a_write_that_nobody_knew_wins_alike_everywhere(self) -> None:
-        """It was concurrent with a deletion that is forgotten: it shows, on all."""
+        """A write that was concurrent with a compacted delete shows on all nodes."""
         a, b, c = self.stations(3)
         a.put(value=b'"v"', at=40)
         a.put(value=None, at=50)
@@ -136,7 +136,10 @@ class ReturnTests(DeleteCase):
         self.assertEqual({x.value() for x in (a, b, c)}, {b'"late"'})
 
     def test_h11_what_comes_during_a_full_join_stays(self) -> None:
-        """Unless it is below the claim and does not live at the sender."""
+        """
+        A write that arrives during a full join stays, unless the claim covers it and
+        the sender no longer has it.
+        """
         a, b, c = self.stations(3)
         a.put("k", b'"v"')
         a.put("k", None, at=5)
@@ -182,7 +185,10 @@ class ReportTests(DeleteCase):
     """H17: a report that is taken from a digest."""
 
     def test_h17_a_digest_is_no_report(self) -> None:
-        """What its node wrote before it must be here, too; else a seal comes early."""
+        """
+        A report counts only once its sender's earlier writes are here.  Otherwise a
+        seal comes too early.
+        """
         shown = {}
         for how in ("digest", "delta"):
             self.setUp()
@@ -203,7 +209,10 @@ class ReportTests(DeleteCase):
         self.assertEqual(shown, {"digest": b'"x"', "delta": None})
 
     def test_h17_a_node_takes_for_a_report_only_what_it_has(self) -> None:
-        """Vectors that name a write of their sender that is not here are none."""
+        """
+        Vectors are no report while they name a write of their sender that this node
+        lacks.
+        """
         cluster = SimulatedCluster(3)
         names = [parse_name(f"10.0.0.{n}:80") for n in (1, 2)]
         cluster.start(names)

@@ -18,7 +18,7 @@ class DocumentedOutcomeTests(SynchronousTestCase):
     """Rare outcomes that the guarantees name do occur, and the checkers accept them."""
 
     def test_a_pipeline_that_ends_with_a_delete(self) -> None:
-        """Its tombstone is no increment."""
+        """The checkers do not take the pipeline's tombstone for an increment."""
         simulation = play(
             "partition members=n2; advance milliseconds=10000", nodes=3, k=3, keys=1
         )
@@ -86,7 +86,10 @@ class PassTests(MergingCase):
     """Passes of compaction neither repeat their work nor rest for long."""
 
     def test_an_empty_value_beside_a_tombstone(self) -> None:
-        """It loses its past; else each pass reads it while the tombstone stays."""
+        """
+        The empty value loses its past.  Otherwise each pass would read it while the
+        tombstone stays.
+        """
         self.cut_off()
         for command in "SET k v", "DEL k":
             self.ask(0, command)
@@ -100,7 +103,10 @@ class PassTests(MergingCase):
         self.assertEqual([version.past for version in left], [{}, {}])
 
     def test_a_pause_during_a_pass(self) -> None:
-        """A suspension is no part of its duration, by which the next pass waits."""
+        """
+        A suspension does not count for the duration of a pass, which sets the wait
+        before the next one.
+        """
         self.setUp(compact_versions=1, compact_pause_s=0.01)
         self.ask(0, "MSET a v b v c v")
         self.ask(0, "DEL a b c")

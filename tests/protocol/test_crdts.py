@@ -118,7 +118,10 @@ class RemovedNodeTests(MergingCase):
         self.assert_everywhere("GET k", b"11")
 
     def test_not_within_30_s_of_the_removal(self) -> None:
-        """However long the node had been silent, and although the others restart."""
+        """
+        A plain delete is kept for 30 s after the removal, however long the node had
+        been silent, and although the others restart.
+        """
         self.ask(0, "SET k 10")
         self.cut_off()
         self.ask(2, "INCR k")
@@ -133,7 +136,10 @@ class RemovedNodeTests(MergingCase):
         self.assert_everywhere("GET k", b"1")
 
     def test_a_value_that_has_expired_returns_with_a_change(self) -> None:
-        """The same limit: else all rate limits of a day would be kept."""
+        """
+        The limit in the guarantees: no expired value is kept for the node, or all rate
+        limits of a day would be kept.
+        """
         self.ask(0, "SADD k old")
         self.cut_off()
         self.ask(2, "SADD k new")
@@ -154,7 +160,7 @@ class RemovedNodeTests(MergingCase):
         self.take_back()
 
     def test_its_increments_count(self) -> None:
-        """However often the others have restarted."""
+        """The node's increments count, however often the others have restarted."""
         self.count_meanwhile()
         self.assert_everywhere("GET k", b"1014")
 
@@ -180,7 +186,7 @@ class RemovedNodeTests(MergingCase):
         self.assert_everywhere("GET k", b"1102")
 
     def test_increments_behind_the_horizon(self) -> None:
-        """After more than a day they may be ignored, but not silently."""
+        """After more than a day, increments may be ignored, but the log says so."""
         self.setUp(removed_dial_s=ORDINARY.leaving_s)
         with capturedLogs() as events:
             self.count_meanwhile()
@@ -262,14 +268,17 @@ class PlainWriteTests(MergingCase):
         self.cluster.advance(1)
 
     def test_a_later_set_hides_no_increment(self) -> None:
-        """They are added to its value."""
+        """Concurrent increments are added to the value of the SET."""
         self.count_apart()
         self.ask(2, "SET k 100")
         self.take_back()
         self.assert_everywhere("GET k", b"105")
 
     def test_a_later_put_hides_no_increment(self) -> None:
-        """The same over HTTP, and over a plain value that the counter began with."""
+        """
+        Concurrent increments are added to the value of an HTTP PUT, even if the counter
+        began with a plain value.
+        """
         self.ask(0, "SET k 10")
         self.count_apart()
         self.client().put(self.names[2], "k", 100)
@@ -277,7 +286,7 @@ class PlainWriteTests(MergingCase):
         self.assert_everywhere("GET k", b"105")
 
     def test_a_later_delete_hides_no_increment(self) -> None:
-        """It removes the value that it has seen."""
+        """The delete removes only the value that it has seen."""
         self.ask(0, "SET k 10")
         self.count_apart()
         self.ask(2, "DEL k")
@@ -296,7 +305,9 @@ class GrowthTests(MergingCase):
 
     @slow
     def test_a_counter_does_not_grow_with_restarts(self) -> None:
-        """It names its last eight writers; the others have one share together."""
+        """
+        A counter names its last eight writers; the others have one share together.
+        """
         size = self.size_after(12)
         self.assertIn(size, range(400, 600))
         self.assertLessEqual(self.size_after(20), size)

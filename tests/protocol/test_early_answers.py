@@ -28,7 +28,7 @@ class FullDiskTests(EarlyCase):
         self.assertEqual(line.ask("DBSIZE"), 2)
 
     def test_long_read(self) -> None:
-        """So is a read that needs a snapshot."""
+        """A read that needs a snapshot is refused while the disk is full."""
         with turned(((SHORT, 1),), Settings()):
             self.assert_refused(self.lines[0].ask("MGET", "k", "a"), "MISCONF")
 

@@ -50,7 +50,7 @@ class FirstSiteTests(PrimaryCase):
         self.assertEqual(worker.received(), [[b"jobs", b"one"]])
 
     def test_the_other_site_does_not_notice(self) -> None:
-        """Its own primary keeps that role through the return."""
+        """The primary of the other site keeps that role through the return."""
         self.stand_in()
         order = self.node(self.primary).primary_order.of("b")
         term = order.term
@@ -60,7 +60,7 @@ class FirstSiteTests(PrimaryCase):
         self.assertEqual(self.lines[2].ask("SETNX", "k", "v", limit_s=LOCAL_S), 1)
 
     def test_a_node_that_keeps_crashing(self) -> None:
-        """It gets the role once; the next wait is longer than it runs."""
+        """The node becomes the primary once; its next wait is longer than it runs."""
         self.stand_in()
         seen = [self.seen_primaries(SOON_S)]
         for _ in range(3):
@@ -132,7 +132,10 @@ class FirstSiteTests(PrimaryCase):
         self.assertNotIn(0, self.seen_primaries(2 * RETURN_S))
 
     def test_the_simulator_excuses_one_handover(self) -> None:
-        """It excuses neither the time before, nor a second one without a new cause."""
+        """
+        The simulator excuses neither the time before the return, nor a second handover
+        without a new cause.
+        """
         self.stand_in("ab")
         timeline = self.simulation.testbed.timeline
 

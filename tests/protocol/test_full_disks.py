@@ -51,7 +51,7 @@ class ShortTests(FailoverCase):
         self.assertEqual([self.process(at).disk.rows() for at in range(3)], [[]] * 3)
 
     def test_a_replica_with_room_is_the_primary(self) -> None:
-        """So clients notice nothing while one is left, or as soon as one is back."""
+        """Writes succeed while one replica has room, or as soon as one has it again."""
         self.begin(0, 1)
         self.assertEqual(self.primaries(), [2])
         self.assertEqual(self.lines[0].ask("INCR", "n"), 1)
@@ -78,7 +78,9 @@ class ShortTests(FailoverCase):
         self.assertTrue(self.cluster.converged())
 
     def test_a_replica_that_is_behind_does_not_flush(self) -> None:
-        """It would miss keys, so it refuses even while the primary is silent."""
+        """
+        The replica would miss keys, so it refuses even while the primary is silent.
+        """
         self.begin(0, 1)
         for at in 0, 1:
             self.process(at).disk.full = True
@@ -95,7 +97,10 @@ class ShortTests(FailoverCase):
         self.assertEqual(self.lines[2].ask("DBSIZE"), 6)
 
     def test_deletes_wait_for_a_slow_replica(self) -> None:
-        """It could not take them all at once.  They do not wait for it forever."""
+        """
+        Deletes wait, though not forever, because a replica that is short of space could
+        not take them all at once.
+        """
         self.patch(backpressure, "LAG_MAX", 20)
         self.begin()
         parts = [[f"k{part}:{n}" for n in range(30)] for part in range(2)]
@@ -110,7 +115,7 @@ class ShortTests(FailoverCase):
         self.assertEqual(self.lines[0].answer(limit_s=10), 30)
 
     def test_a_cache_evicts(self) -> None:
-        """It does so below its cap, but only when no replica has room."""
+        """A cache evicts below its cap, but only when no replica has room."""
         self.begin(0, 1, data_bytes_max=2**30, eviction_policy="allkeys-lru")
         self.assertEqual(self.lines[0].ask("DBSIZE"), 5)
         self.simulation.injector.short(2)
@@ -142,14 +147,16 @@ class ShortTests(FailoverCase):
         self.assertEqual(self.lack(20_000, "jobs"), [0])
 
     def test_many_small_keys(self) -> None:
-        """They count with what they take on the disk, also over several rounds."""
+        """Small keys count with their size on the disk, also over several rounds."""
         self.patch(capacity, "ESTIMATE_QUERIES", 1)
         self.begin(data_bytes_max=2**30, eviction_policy="allkeys-lru")
         self.lines[0].ask("MSET", *[word for n in range(300) for word in (n, 1)])
         self.assertEqual(self.lack(30_000, "a"), [0])
 
     def test_a_rewrite_that_does_not_fit(self) -> None:
-        """It is refused before its commit, whose failure would stop the deletes."""
+        """
+        The rewrite is refused before its commit, whose failure would stop deletes.
+        """
         self.begin()
         self.lines[0].ask("SET", "large", "x" * 200_000)
         self.patch(SimulatedDisk, "write_bytes_max", 100_000)
@@ -160,7 +167,10 @@ class ShortTests(FailoverCase):
         self.assertEqual(self.lines[0].ask("TTL", "large"), -1)
 
     def test_a_cache_that_is_cut_off_does_not(self) -> None:
-        """Its evictions would reach the replicas that have room."""
+        """
+        A full cache that is cut off evicts nothing, because its evictions would reach
+        the replicas that have room.
+        """
         self.begin(0, data_bytes_max=2**30, eviction_policy="allkeys-lru")
         self.simulation.injector.partition(0b0001)
         self.cluster.advance(40)
@@ -185,7 +195,7 @@ class RewriteTests(MergingCase):
         return [bool(v.past) for v in found if len(v.value or b"") >= len(self.LONG)]
 
     def test_until_there_is_room(self) -> None:
-        """Then the past is dropped, without another write."""
+        """The past is dropped when there is room again, without another write."""
         self.ask(0, "SET a 1")
         self.ask(0, f"SET k {self.LONG}")
         self.cluster.advance(0.1)
@@ -278,7 +288,10 @@ class StageTests(LongStepCase):
         return len(disk.stored_keys() & {*KEYS.split()})
 
     def test_the_stage_is_dropped(self) -> None:
-        """Its space is free without a restart, even if the disk stays full a while."""
+        """
+        The stage's space is freed without a restart, even if the disk stays full for a
+        while.
+        """
         disk = self.refuse_last_commit()
         before = {one.dot for one in disk.rows() if one.key in KEYS.split()}
         self.assertEqual(len(before), 40)
@@ -288,7 +301,7 @@ class StageTests(LongStepCase):
         self.assertEqual(before & {one.dot for one in disk.rows()}, set())
 
     def test_the_stage_has_filled_the_disk(self) -> None:
-        """The node drops it before it tests for room."""
+        """The node drops the stage before it tests for room."""
         disk = self.refuse_last_commit()
         commit = disk.commit
 
@@ -306,7 +319,7 @@ class SiteTests(SitesCase):
     """Each site has one replica."""
 
     def test_another_site_stands_in(self) -> None:
-        """It takes the writes while it has room."""
+        """The other site takes the writes while it has room."""
         self.spread("ab", k=2)
         self.simulation.injector.short(0)
         self.cluster.advance(5)

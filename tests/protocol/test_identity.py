@@ -130,7 +130,7 @@ class ClonedMachineTests(ClusterCase):
     """H10: a machine is set back to a snapshot of its disk and its memory."""
 
     def test_h10_both_histories_are_kept(self) -> None:
-        """It has written under dots that it had used before."""
+        """No write is lost, although the node has used some dots twice."""
         self.start(3)
         name = self.names[1]
         self.client().put(name, "key", "old")

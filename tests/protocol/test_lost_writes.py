@@ -98,7 +98,9 @@ class GivenUpTests(LostWriteCase):
         self.assertIsNone(not_compacted(self.cluster, ["other"]))
 
     def test_h12_a_client_that_only_reads_is_enough(self) -> None:
-        """No clock names the write then."""
+        """
+        A write is given up although only a reader names it, and no node's clock does.
+        """
         client = self.lose()
         self.replace_disk()
         self.assertTrue(self.flags(client))
@@ -169,7 +171,7 @@ class GivenUpTests(LostWriteCase):
         self.assertEqual([covers(replica.applied.vv, dot) for dot in lost], [True] * 2)
 
     def test_h12_dropped_writes_of_a_proxy(self) -> None:
-        """They are on no disk, and the proxy names them for ever."""
+        """The dropped writes are on no disk, and the proxy names them for ever."""
         self.start(2, k=1, lost_after_s=AFTER_S, demotion_s=2.0)
         one, proxy = self.names
         self.simulation.injector.partition(0b10)
@@ -211,7 +213,10 @@ class NewNodeTests(ClusterCase):
         self.assertEqual(self.reader.get(self.names[2], "key"), "value")
 
     def test_a_store_of_its_own_does(self) -> None:
-        """It has taken a write, and does not mark the client's answers forever."""
+        """
+        A node that has taken a write of its own gives up the missing ones, so the
+        client's answers are not stale forever.
+        """
         self.client().put(self.names[2], "own", "value")
         self.cluster.advance(HEALED_S)
         self.assertIsNone(self.reader.get(self.names[2], "key"))
@@ -248,7 +253,9 @@ class ReturnTests(LostWriteCase):
         self.assertEqual(self.shown("key"), {"new"})
 
     def test_h23_a_removed_node_returns_with_its_writes(self) -> None:
-        """Also with writes that no replica has missed."""
+        """
+        The node brings back all its writes, even those that no replica has missed.
+        """
         client = self.lose()
         self.client().put(self.names[2], "quiet", "here only")
         client.put(self.names[0], "mail", "sent")
@@ -261,7 +268,9 @@ class ReturnTests(LostWriteCase):
         self.assertNotIn(replica.actor, replica.cuts.known)
 
     def test_h23_what_it_has_deleted_stays_deleted(self) -> None:
-        """Although both sides have forgotten everything about it."""
+        """
+        A key stays deleted although both sides have forgotten everything about it.
+        """
         client = self.lose()
         client.delete(self.names[2], "gone")
         self.cluster.wait(self.node(2).update_view("remove", self.names[0]))
@@ -353,7 +362,10 @@ class ReturnTests(LostWriteCase):
         self.assertEqual({v.value for v in siblings}, {b'"here"', b'"there"'})
 
     def test_one_of_several_nodes_writes_again(self) -> None:
-        """Else there would be as many copies of each write; here two sides part."""
+        """
+        Only one of the returning nodes writes a value again.  Otherwise each would add
+        a copy.
+        """
         client = self.lose(4, k=3, alone=0b1110)
         client.put(self.names[0], "mail", "sent")
         self.change_view(1, "remove", self.names[0])
@@ -365,7 +377,7 @@ class ReturnTests(LostWriteCase):
             self.assertEqual(len(node.replica.antichains.durable("key")), 1)
 
     def test_h26_a_reader_of_the_feed_begins_anew(self) -> None:
-        """It has received a value that no node has any more."""
+        """The reader begins anew because it has received a value that no node has."""
         client = self.lose()
         self.simulation.clients.watch(2, 2, True)
         self.simulation.clients.readers.read()
@@ -395,7 +407,9 @@ class DeletedMeanwhileTests(LostWriteCase):
         return self.cluster.disks[self.names[0]].versions(key)
 
     def test_h27_the_value_stays_deleted(self) -> None:
-        """For the session that has deleted it, and for all others."""
+        """
+        The value stays deleted for the session that deleted it, and for all others.
+        """
         client = self.lose()
         self.delete_and_remove(client)
         self.come_back(self.names[2])
@@ -421,7 +435,7 @@ class DeletedMeanwhileTests(LostWriteCase):
         self.assertEqual(self.shown("key"), {None})
 
     def test_the_delete_is_compacted_after_90_days(self) -> None:
-        """By the clocks of all members."""
+        """The 90 days must have passed by the clocks of all members."""
         self.delete_and_remove(self.lose())
         self.simulation.injector.skew(0, 90 * DAY_S)
         self.cluster.advance(HEALED_S)
@@ -431,7 +445,7 @@ class DeletedMeanwhileTests(LostWriteCase):
         self.assertEqual(self.stored("key"), ())
 
     def test_other_deletes_are_compacted_at_once(self) -> None:
-        """Their clients have named no missing write."""
+        """A delete is not kept if its client has named no missing write."""
         client = self.lose()
         self.client().delete(self.names[0], "gone")
         self.delete_and_remove(client)

@@ -97,12 +97,12 @@ class AvailabilityTests(ClusterCase):
         self.assertLess(self.seconds_until_ready(2), 4)
 
     def test_a_node_that_is_cut_off(self) -> None:
-        """It is ready when its first messages have failed."""
+        """The node is ready when its first messages have failed."""
         self.simulation.injector.cut_off(2)
         self.assertTrue(0.9 < self.seconds_until_ready(2) < 2)
 
     def test_a_node_behind_nat(self) -> None:
-        """It answers clients meanwhile."""
+        """The node answers clients while it waits to become ready."""
         self.hide(2)
         self.client().put(self.names[0], "k", "v")
         self.simulation.injector.restart(2)
@@ -118,7 +118,7 @@ class AvailabilityTests(ClusterCase):
         self.assertEqual(round(self.seconds_until_ready(2)), RESTART_S)
 
     def test_the_primary_does_not_wait(self) -> None:
-        """Otherwise no node would be ready after a restart of all."""
+        """If the primary waited, no node would be ready after a restart of all."""
         for at in range(3):
             self.simulation.injector.block(self.names[at], self.names[at - 1], NAT)
             self.simulation.injector.restart(at)
@@ -127,7 +127,10 @@ class AvailabilityTests(ClusterCase):
         self.assertIn(None, reasons)
 
     def test_another_site(self) -> None:
-        """Its nodes do not serve this node's clients, and may be behind NAT."""
+        """
+        A node does not wait for the nodes of another site, which do not serve its
+        clients and may be behind NAT.
+        """
         self.simulation = Simulation(nodes=3, k=3, sites=Sites("aab", 20, True))
         self.cluster, self.names = self.simulation.cluster, self.simulation.names
         self.simulation.injector.block(self.names[2], self.names[1], NAT)
@@ -157,13 +160,13 @@ class WarningTests(ClusterCase):
         return sum("is believed dead" in line for line in logged)
 
     def test_a_node_that_does_not_return(self) -> None:
-        """Its peer warns once, a minute later."""
+        """The peer of a stopped node warns once, a minute later."""
         self.simulation.injector.stop(1)
         self.assertEqual(self.deaths_within(RESTART_S), 0)
         self.assertEqual(self.deaths_within(10), 1)
 
     def test_a_crash_after_a_restart(self) -> None:
-        """The stop of the earlier process does not excuse it."""
+        """The orderly stop of the earlier process does not excuse a later crash."""
         self.simulation.injector.stop(1)
         self.simulation.injector.start(1)
         self.cluster.advance(3)

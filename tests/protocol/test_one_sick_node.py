@@ -70,35 +70,35 @@ class PrimaryTests(SynchronousTestCase):
             self.assertEqual((wrong, errors, late), ([], [], {}), case)
 
     def test_full(self) -> None:
-        """Its commits fail."""
+        """The primary's commits fail."""
         self.check("full")
 
     def test_stalled(self) -> None:
-        """Its commits do not end."""
+        """The primary's commits do not end."""
         self.check("stalled")
 
     def test_locked(self) -> None:
-        """Its commits wait for a lock, and then fail."""
+        """The primary's commits wait for a lock, and then fail."""
         self.check("locked")
 
     def test_paused(self) -> None:
-        """Its process stands still, with open connections."""
+        """The primary's process stands still, with open connections."""
         self.check("paused")
 
     def test_killed(self) -> None:
-        """Its port refuses connections."""
+        """The primary's port refuses connections."""
         self.check("killed")
 
     def test_deaf(self) -> None:
-        """No message reaches it."""
+        """No message reaches the primary."""
         self.check("deaf")
 
     def test_mute(self) -> None:
-        """No message leaves it."""
+        """No message leaves the primary."""
         self.check("mute")
 
     def test_undiallable(self) -> None:
-        """It gets only the answers to its own requests."""
+        """The primary gets only the answers to its own requests."""
         self.check("undiallable")
 
 
@@ -118,7 +118,10 @@ class WitnessTests(SynchronousTestCase):
     """Two replicas and a proxy, which votes as a witness."""
 
     def test_deaf_primary(self) -> None:
-        """It leaves no record of writes that only it has, so majority keys go on."""
+        """
+        A deaf primary leaves no record of writes that only it has, so majority keys
+        stay available.
+        """
         for seed in range(6):
             trial = Trial(Case("deaf", PRIMARY, None, early=False, k=2), seed).run()
             self.assertEqual([e for e in trial.errors if e.round == LAST_ROUND], [])

@@ -67,7 +67,9 @@ class SweepTests(PagesCase):
     """A page stays only while it has an item, or records a removal."""
 
     def test_a_member_is_away(self) -> None:
-        """Its change of the page does not bring the removed member back."""
+        """
+        An absent node's change of a page does not bring a removed set member back.
+        """
         self.add(0, "a", "b", "c")
         self.cut_off()
         self.ask(0, "SREM k a")
@@ -149,7 +151,10 @@ class SweepTests(PagesCase):
         self.assertIsNone(self.simulation.monitor.pages.unswept())
 
     def test_a_page_over_it_has_the_member(self) -> None:
-        """That is the root: the other side has only renewed the small value."""
+        """
+        A removed member stays removed although the root still has it, because the other
+        side has renewed the small value.
+        """
         self.add(0, "a", "b")
         self.cut_off()
         self.ask(2, "EXPIRE k 1000")
@@ -174,7 +179,10 @@ class RootTests(PagesCase):
         self.assert_everywhere("HGETALL k", [b"f", b"1"])
 
     def test_a_removed_increment_stays_removed(self) -> None:
-        """Also when the delete is pushed down, and ends in a page over its field."""
+        """
+        The increment stays removed even if the delete is pushed down, and ends in a
+        page above its field.
+        """
         self.ask(2, "HINCRBY k f 5")
         self.cut_off()
         self.ask(0, "DEL k")
@@ -235,7 +243,9 @@ class MissingPageTests(PagesCase):
         self.assertFalse(client.stale)
 
     def test_the_last_member_that_it_sees_is_not_the_last(self) -> None:
-        """Its removal leaves the members in the missing pages."""
+        """
+        A node that removes all members that it sees leaves those in the missing pages.
+        """
         self.miss("SADD k " + " ".join(MANY))
         seen = [one for one in MANY if self.ask(2, f"SISMEMBER k {one}")]
         self.ask(2, " ".join(("SREM k pushed", *seen)))
@@ -260,7 +270,10 @@ class TwoTreesTests(PagesCase):
             self.add(0, "a")
 
     def test_its_ttl_holds(self) -> None:
-        """Although the others have moved all its pages into the older tree."""
+        """
+        The last node's TTL holds, although the others have moved all pages of its tree
+        into the older one.
+        """
         self.ask(2, "EXPIRE k 1000")
         self.heal()
         self.assertNotEqual(self.ask(0, "TTL k"), -1)
@@ -392,14 +405,16 @@ class FoldTests(PagesCase):
             self.assert_everywhere("HGET k n", b"2")
 
     def test_without_totals(self) -> None:
-        """Also after a delete over HTTP, which reads no page."""
+        """
+        Only the concurrent increments stay after an HTTP delete, which reads no page.
+        """
         self.part()
         self.cluster.wait(Answers(self.node(2)).delete("k", EMPTY_PAYLOAD))
         self.heal()
         self.assert_everywhere("HGET k n", b"2")
 
     def test_page_follows(self) -> None:
-        """The page sums them up when every member has the head."""
+        """A page sums up the old writers when every member has the head."""
         self.part()
         self.heal()
         self.cluster.advance(SWEPT_S)

@@ -36,7 +36,7 @@ class ProxyTests(ReplicaCase):
         self.assertEqual(r.value(), b"old")
 
     def test_h09_a_cut_off_proxy_hands_over_what_it_took(self) -> None:
-        """On the network: what a proxy wrote alone counts by its own time."""
+        """The writes of a proxy that was cut off compete by their own timestamps."""
         simulation = Simulation(nodes=3, k=2)
         one, _, proxy = simulation.names
         simulation.injector.partition(0b100)
@@ -81,7 +81,9 @@ class StandInTests(SynchronousTestCase):
     """A proxy that is cut off from all replicas."""
 
     def test_a_proxy_again_at_once(self) -> None:
-        """It has only its own writes, so it need not go on pulling after the heal."""
+        """
+        A stand-in that has only its own writes need not go on pulling after the heal.
+        """
         simulation = Simulation(nodes=4, k=3)
         cluster, proxy = simulation.cluster, simulation.names[3]
         simulation.injector.partition(0b1000)

@@ -176,7 +176,7 @@ class StalenessTests(ClusterCase):
         self.assertFalse(node.replication.replica_set.has_all_until(name).before(since))
 
     def test_a_proxy_that_has_dropped_writes(self) -> None:
-        """Its answer names them."""
+        """The proxy's answer to a pull names the writes that it has dropped."""
         injector = self.start(2, k=1, demotion_s=1.0).injector
         injector.partition(0b10)
         self.client().put(self.names[1], "key", "v")

@@ -39,7 +39,7 @@ class ManySealsTests(ClusterCase):
             self.assertEqual((storage.count(), storage.count_graves()), (0, len(KEYS)))
 
     def test_slow_replica(self) -> None:
-        """It keeps up by pushes, and so does not stage the same seals."""
+        """A slow replica keeps up by pushes, and so does not stage the same seals."""
         staged = self.events["delta in parts"]
         self.cluster.disks[self.names[2]].delay_s = 0.1, 0.1
         self.assert_only_graves_are_left()
@@ -97,7 +97,9 @@ class BulkSealTests(CappedCase):
             self.assertCountEqual(told(line), [f"{key} expired" for key in KEYS])
 
     def test_watch(self) -> None:
-        """It notices a key that has come and gone, as long as with a stored seal."""
+        """
+        WATCH notices a key that has come and gone for as long as with a stored seal.
+        """
         self.begin()
         watcher = self.connect().ask
         watcher("WATCH", "brief")

@@ -62,7 +62,7 @@ class HealthyTests(SpeculationCase):
         self.assertNotIn("b0", [one.versions[0].key for one in self.speculative()])
 
     def test_ids_and_majority_keys(self) -> None:
-        """They leave only after their commit."""
+        """Writes of ids and majority keys are pushed only after their commit."""
         for command in "INCR id", "XADD s * a 1", "SET lock 1 NX":
             self.lines[0].ask(*command.split())
             self.cluster.advance(0.3)
@@ -95,7 +95,7 @@ class ReadTests(SpeculationCase):
         self.assertEqual(self.lines[1].ask("GET", "k"), b"new")
 
     def test_a_notification(self) -> None:
-        """Its subscriber finds the change at any node."""
+        """The subscriber of a notification finds the change at any node."""
         listener = self.connect(1)
         listener.ask("SUBSCRIBE", "__keyspace@0__:k")
         self.cluster.advance(1)
@@ -116,7 +116,7 @@ class CrashTests(SpeculationCase):
         self.cluster.advance(6)
 
     def test_the_write_comes_back(self) -> None:
-        """It counts once."""
+        """An increment that survives the crash counts once."""
         self.crash_during("INCR", "n")
         self.assertEqual(self.connect(0).ask("INCR", "n"), 2)
 
@@ -141,7 +141,7 @@ class FullDiskTests(SpeculationCase):
         self.simulation.injector.full(0, True)
 
     def test_the_write_counts_once(self) -> None:
-        """It is acknowledged, and has two copies."""
+        """The write is acknowledged, and has two copies."""
         self.assertEqual(self.lines[3].ask("INCR", "n"), 1)
         dot = self.pushes[0].versions[0].dot
         self.assertEqual(self.simulation.testbed.monitor.promises.copies(dot), 2)
@@ -185,7 +185,7 @@ class FullDiskTests(SpeculationCase):
         self.assertEqual(self.lines[3].ask("GET", "n"), b"1")
 
     def test_no_answer_holds_up_no_plain_write(self) -> None:
-        """One that follows the failed commit is stored within its second."""
+        """A plain write that follows the failed commit is stored within its second."""
         self.hold_back()
         first, second = self.lines[0], self.connect(0)
         first.send("INCR", "n")
@@ -196,7 +196,7 @@ class FullDiskTests(SpeculationCase):
         self.assert_refused(first.answer(), "UNKNOWN")
 
     def test_no_answer_about_a_plain_write(self) -> None:
-        """Its client gets a reply within a second."""
+        """The client of a plain write gets a reply within a second."""
         self.hold_back()
         self.lines[0].send("SET", "k", "new")
         self.cluster.advance(1)
@@ -238,19 +238,24 @@ class FullDiskTests(SpeculationCase):
         self.assertEqual(self.everywhere("INCR", "n"), [2, 3, 4, 5])
 
     def test_a_successor_lacks_the_write(self) -> None:
-        """It may have asked the others already, so the result is unknown."""
+        """
+        The result is unknown, because the successor may have asked the others already.
+        """
         self.slow_down(1, seconds=0.5)
         self.slow_down(2)
         self.assert_refused(self.increment_and_step_down(), "UNKNOWN")
 
     def test_a_replica_has_just_stopped(self) -> None:
-        """It gets no push, so the node knows that the write may run elsewhere."""
+        """
+        A stopped replica gets no push, so the node knows that the write may run
+        elsewhere.
+        """
         self.patch(receiver, "may_take", lambda *_: False)
         self.simulation.injector.stop(2)
         self.assertEqual(self.lines[3].ask("INCR", "n"), 1)
 
     def test_one_slow_replica(self) -> None:
-        """It holds up neither the client nor the rollback."""
+        """A slow replica holds up neither the client nor the rollback."""
         self.slow_down(2, seconds=2)
         self.assertEqual(self.lines[1].ask("INCR", "n", limit_s=0.1), 1)
 
@@ -270,11 +275,16 @@ class FullDiskTests(SpeculationCase):
         self.assertEqual(line.ask("LRANGE", "q", 0, 1, limit_s=9), [b"c", b"d"])
 
     def test_an_unanswered_trim(self) -> None:
-        """The next primary shows it, or the next trim would remove unread jobs."""
+        """
+        The next primary shows the trim, or the next trim would remove unread jobs.
+        """
         self.assert_trim_is_shown(full_s=20)
 
     def test_an_unanswered_trim_and_room_again(self) -> None:
-        """It also does if the sender is back in the failover order at once."""
+        """
+        The next read shows the trim, even if its sender is back in the failover order
+        at once.
+        """
         self.assert_trim_is_shown(full_s=0.1)
 
     def test_only_the_next_primary_has_the_trim(self) -> None:

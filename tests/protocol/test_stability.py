@@ -21,7 +21,7 @@ class ReportTests(SynchronousTestCase):
     """What a node remembers of the reports of others (R12)."""
 
     def test_a_report_that_meets_a_drop_of_all_data(self) -> None:
-        """It is not kept; else too much would count as stable."""
+        """The report is not kept, because too much would count as stable."""
         cluster = SimulatedCluster(1, k=2)
         cluster.start([A, B])
         cluster.advance(3)
@@ -43,7 +43,10 @@ class RemovalTests(ClusterCase):
     """Compaction waits for the last writes of a removed node (R12)."""
 
     def test_a_confirmation_with_other_cuts(self) -> None:
-        """Its view does not count, since its VV does not."""
+        """
+        The view of a node with other cuts does not count, since its version vector does
+        not.
+        """
         self.start(3, k=2).injector.partition(0b100)
         self.simulation.injector.view(0, 2)
         self.cluster.advance(1)

@@ -130,7 +130,10 @@ class SentBackTests(FailoverCase):
         self.assertGreater(policy.waited_s("", began), 0.6)
 
     def test_one_pull(self) -> None:
-        """Nor do they wait a second time for a member that does not answer a pull."""
+        """
+        Reads that are sent again do not wait a second time for a member that does not
+        answer a pull.
+        """
         self.cluster.network.faults.jams.add((self.names[2], self.names[1]))
         self.assert_shared_reads_in_time()
 

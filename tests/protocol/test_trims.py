@@ -9,7 +9,7 @@ class SilentPrimaryTests(SitesCase):
     """The primary has run the read, and is cut off but still believed alive."""
 
     def test_a_replica_that_lacks_what_was_read(self) -> None:
-        """It keeps the element that has the same index there."""
+        """The trim keeps an unread element that has the index of the read one."""
         self.spread("aa", 0, k=2, named=False)
         producer, consumer = self.lines
         consumer.ask("LLEN", "jobs")

@@ -95,7 +95,7 @@ class UndiallableTests(PrimaryCase):
             self.assertEqual(self.lines[0].ask("INCR", "m", limit_s=15), 1)
 
     def test_the_primary_returns(self) -> None:
-        """It does when the first site can be dialled again."""
+        """The primary returns to the first site when that site can be dialled again."""
         self.spread("ab", 20)
         self.lines[1].send("SET", "k", "v")
         hide(self.simulation, 0)
@@ -126,7 +126,9 @@ class UndiallableTests(PrimaryCase):
         self.assertEqual(members.undiallable(), [])
 
     def test_its_blocked_client(self) -> None:
-        """It gets its job, although the primary cannot send it."""
+        """
+        A blocked client of the node gets its job, although the primary cannot send it.
+        """
         self.spread("ab", 20)
         hide(self.simulation, 1)
         self.lines[1].send("BLPOP", "jobs", 0)
@@ -149,7 +151,7 @@ class UndiallableTests(PrimaryCase):
             self.assertEqual(self.lines[1 - at].ask("GET", "k"), b"last")
 
     def test_a_change_of_the_view(self) -> None:
-        """It succeeds, and the node learns of it."""
+        """A change of the view succeeds, and the node behind NAT learns of it."""
         self.spread("aab", 20)
         hide(self.simulation, 2)
         timeline = self.simulation.testbed.timeline
@@ -218,13 +220,13 @@ class BacklogTests(PrimaryCase):
         )
 
     def test_it_arrives(self) -> None:
-        """It does so within a site and between sites."""
+        """The backlog arrives both within a site and between sites."""
         for letters in "aa", "ab":
             self.diverge(letters)
             self.assert_arrives(within_s=1)
 
     def test_a_receiver_that_can_dial_no_majority(self) -> None:
-        """It names no member as undiallable, and is polled all the same."""
+        """The receiver names no member as undiallable, and is polled all the same."""
         self.diverge("abb", ("m",))
         self.assertTrue(self.node(0).members.is_outvoted)
         self.cluster.advance(5)
@@ -274,7 +276,7 @@ class BacklogTests(PrimaryCase):
         self.assert_arrives(within_s=0)
 
     def test_an_empty_replica(self) -> None:
-        """It catches up, and its answers are not marked as stale."""
+        """An empty replica catches up, and its answers are not marked as stale."""
         self.diverge()
         self.simulation.injector.kill(0, keep_disk=False)
         self.simulation.injector.start(0)
@@ -297,7 +299,7 @@ class ReportTests(MetricsCase):
     """The log, the status and a metric name the link."""
 
     def test_named(self) -> None:
-        """The status does so at both ends, until the link works again."""
+        """The status names the link at both ends, until the link works again."""
         self.open()
         one, _, other = self.names[:3]
         with capturedLogs() as events:

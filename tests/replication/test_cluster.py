@@ -165,7 +165,10 @@ class DurabilityTests(ClusterCase):
         self.assertFalse(client.stale)
 
     def test_a_full_disk_hands_writes_on_and_goes_on_reading(self) -> None:
-        """507 only where no replica can be reached; with room again all is well."""
+        """
+        A full node answers 507 only if it reaches no other replica.  It stores writes
+        again when it has room.
+        """
         self.start(3)
         client = self.client()
         client.put(self.names[0], "k", "v")
@@ -206,7 +209,10 @@ class DurabilityTests(ClusterCase):
         self.simulation.end_faults()
 
     def test_what_could_be_fetched_is_not_asked_of_others(self) -> None:
-        """And where they have too much to do the node says what it has."""
+        """
+        A node forwards a read only if it cannot store the missing write.  If the others
+        are overloaded, it gives its own stale answer.
+        """
         self.start(3)
         one, two, _ = self.names
         writer, reader = self.client(), self.client()
@@ -444,7 +450,10 @@ class GossipTests(ClusterCase):
         self.assertLess(abs(few - many), few / 10)
 
     def test_sixteen_members_converge_within_ten_seconds(self) -> None:
-        """After a long partition, and with a third of the messages lost."""
+        """
+        The members converge after a long partition, although a third of the messages
+        are lost.
+        """
         self.start(16, k=16)
         self.simulation.injector.partition(0x00FF)
         self.cluster.advance(10)
@@ -488,7 +497,10 @@ class GossipTests(ClusterCase):
         self.assertEqual(self.client().get(self.names[0], "k0"), "v")
 
     def test_a_node_that_stops_answers_requests_that_wait_for_its_start(self) -> None:
-        """It is stopped while it looks for one that serves."""
+        """
+        A node that is stopped while it looks for a serving replica answers the reads
+        that wait.
+        """
         self.start(3)
         self.simulation.injector.kill(2)
         self.simulation.injector.partition(0b100)

@@ -69,7 +69,9 @@ class AccessTests(OneNodeCase):
         self.assert_refused(self.ask("CLIENT", "LIST"), "right admin")
 
     def test_functions(self) -> None:
-        """Only a token for all keys changes them; they run with that of the caller."""
+        """
+        Only a token for all keys changes functions.  They run with the caller's token.
+        """
         code = library("f", "return redis.call('incr', args[1])")
         self.ask("AUTH", self.token("read", "write"))
         self.assertEqual(self.ask("FUNCTION", "LOAD", code), b"f")
@@ -125,7 +127,7 @@ class AccessTests(OneNodeCase):
         self.assertEqual(told, [b"subscribe", b"+switch-master", 1])
 
     def test_expiry(self) -> None:
-        """A token ends also for connections that are open."""
+        """A token expires for open connections, too."""
         self.ask("AUTH", self.token("read", "write", seconds=5))
         self.assertEqual(self.ask("SET", "a", "1"), "OK")
         self.cluster.advance(6)
@@ -177,13 +179,15 @@ class AccessTests(OneNodeCase):
         self.assertEqual(other.ask("PUBLISH", "cart/1", "x"), 2)
 
     def test_a_prefix_of_the_notifications(self) -> None:
-        """It does not open the notifications about other keys."""
+        """A token with the prefix ``__`` gets no notifications about other keys."""
         self.ask("AUTH", self.token("read", prefix="__"))
         for pattern in ("__*", "__keyspace@*", "__keyevent@0__:*", "__keyspace@0__:*"):
             self.assert_refused(self.ask("PSUBSCRIBE", pattern), "NOPERM")
 
     def test_what_concerns_other_clients(self) -> None:
-        """A token with a prefix neither counts their keys nor ends their events."""
+        """
+        A token with a prefix neither counts other clients' keys nor ends their events.
+        """
         self.ask("AUTH", self.token("read", "write", prefix="a"))
         self.ask("SET", "a", "1")
         self.assertEqual(self.ask("INFO", "keyspace"), b"# Keyspace\r\n")
@@ -194,7 +198,7 @@ class AccessTests(OneNodeCase):
             self.assertEqual(self.ask("CONFIG", "GET", option), [option, after])
 
     def test_a_prefix_with_a_star(self) -> None:
-        """FLUSHDB deletes the keys that begin with it."""
+        """FLUSHDB deletes the keys that begin with the token's prefix."""
         self.ask("AUTH", self.token("read", "write"))
         self.ask("MSET", "a*1", "x", "ab", "x")
         line = self.connect()

@@ -107,7 +107,7 @@ class ScriptTests(BusyCase):
         self.assertLess(self.cluster.clock.seconds() - stepped_down, 5 * SCRIPT_S)
 
     def test_scripts_that_only_read(self) -> None:
-        """They share the budget, too."""
+        """Read-only scripts share the budget of a turn, too."""
         lines = self.lines(30)
         began = self.cluster.clock.seconds()
         for line in lines:
@@ -151,7 +151,7 @@ class ScriptTests(BusyCase):
         self.assertIsNone(lines[0].ask("GET", "late"))
 
     def test_an_http_read_keeps_its_second(self) -> None:
-        """It is refused if it waits behind too many scripts that only read."""
+        """An HTTP read is refused if it waits behind too many read-only scripts."""
         for line in self.lines(30):
             line.send("EVAL_RO", LIST_KEYS, 1, "n")
         reads = self.node(0).reads
@@ -163,7 +163,7 @@ class ScriptTests(BusyCase):
         self.assertRaises(Overloaded, self.cluster.wait, request, limit_s=0.9)
 
     def test_a_client_closes(self) -> None:
-        """Its script runs although it has closed the connection after a long wait."""
+        """A script runs although its client has closed after a long wait."""
         *lines, last = self.crowd(self.lines(30))
         self.cluster.advance(15 * SCRIPT_S)
         last.hang_up()
@@ -198,7 +198,7 @@ class LargeValueTests(BusyCase):
 
     @slow
     def test_long_commands(self) -> None:
-        """They keep their place in a pipeline, and take turns."""
+        """Long commands keep their place in a pipeline, and take turns."""
         self.patch(meter, "SHORT_US_MAX", 500)
         self.slow_down(keyspace.Keyspace, "delete", SCRIPT_S / 4)
         keys, count = self.KEYS, len(self.KEYS)
@@ -220,7 +220,7 @@ class LargeValueTests(BusyCase):
         self.assertLess(self.longest_turn_s, 2 * SCRIPT_S)
 
     def test_a_transaction_stays_whole(self) -> None:
-        """Its DEL is one commit, however large the values are."""
+        """A DEL in a transaction is one commit, however large the values are."""
         self.patch(meter, "SHORT_US_MAX", 500)
         [line] = self.lines(1)
         self.fill(line)

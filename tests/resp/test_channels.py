@@ -89,7 +89,7 @@ class ChannelTests(RedisCase):
         self.subscribed(0, names[1], command="PSUBSCRIBE")
 
     def test_a_subscriber_that_does_not_read(self) -> None:
-        """It is disconnected before it costs much memory."""
+        """The node disconnects the subscriber before its messages take much memory."""
         self.patch(connection, "MESSAGES_BYTES_MAX", 2000)
         line = self.subscribed(0, f"{KEYS}*", command="PSUBSCRIBE")
         line.protocol.pauseProducing()
@@ -103,7 +103,7 @@ class ChannelTests(RedisCase):
         self.assertTrue(line.closed)
 
     def test_a_client_that_leaves_at_once(self) -> None:
-        """It leaves no subscription behind, although the proxy had to wait for it."""
+        """No subscription stays if a client closes while its proxy still subscribes."""
         line, port = self.connect(3), self.port_of(3)
         line.send("SUBSCRIBE", f"{KEYS}k")
         line.hang_up()

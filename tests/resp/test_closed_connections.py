@@ -26,7 +26,7 @@ class SlowCommandTests(LongStepCase):
     """A client closes its connection while its command takes seconds."""
 
     def test_rest_of_the_pipeline(self) -> None:
-        """It runs, at the primary, at another replica and at a proxy."""
+        """The rest of the pipeline runs at the primary, another replica and a proxy."""
         transaction = encode_command("MULTI") + INCR + encode_command("EXEC")
         for at in 0, 1, 3:
             line = self.connect(at)
@@ -47,7 +47,10 @@ class SlowCommandTests(LongStepCase):
         self.assert_everywhere("LRANGE q 0 -1", [b"b"])
 
     def test_equal_call(self) -> None:
-        """It is a new call after a script of 3 s, although its client has gone."""
+        """
+        A call that equals a running script of 3 s is a new call, even if that script's
+        client has gone.
+        """
         send_together(self.long, *SLOW)
         self.cluster.advance(2)
         self.long.hang_up()
@@ -59,7 +62,7 @@ class SlowCommandTests(LongStepCase):
         self.assert_everywhere("GET n", b"2")
 
     def test_retry_of_a_node(self) -> None:
-        """Its request id proves that it is a repeat, so the script runs once."""
+        """A node's retry has the same request id, so the script runs once."""
         forwarder = self.node(3).requests.routing.forwarder
         try_replica, tries = forwarder.try_replica, []
 

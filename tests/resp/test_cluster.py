@@ -39,7 +39,7 @@ class ShardTests(ShardCase):
             self.assert_shard(at, 0, 1, 2, 3)
 
     def test_libraries_that_probe(self) -> None:
-        """They find no cluster, so their applications keep all commands."""
+        """Libraries that probe find no cluster, so applications keep all commands."""
         self.open()
         for name, found in ("SE.Redis-aspnet", False), ("valkey-py", True):
             line = self.connect(0)
@@ -174,7 +174,10 @@ class OwnWritesTests(ShardCase):
         return misses
 
     def test_any_node(self) -> None:
-        """It reads its writes, also while a dead master is still believed alive."""
+        """
+        A client reads its writes at any node, even while a dead master is still
+        believed alive.
+        """
         self.open()
         lines = self.connect_all()
         self.cluster.network.faults.delay_s = 0.001, 0.01
@@ -183,7 +186,10 @@ class OwnWritesTests(ShardCase):
         self.assertEqual(self.count_misses(lines[1:]), 0)
 
     def test_without_one_order(self) -> None:
-        """It would miss some if each node ran its own commands, so these list none."""
+        """
+        With ``KVS_REDIS_LOCAL`` a client would miss its writes at other nodes, so a
+        node lists only itself.
+        """
         self.open(redis_local=True)
         lines = self.connect_all()
         self.cluster.network.faults.delay_s = 0.001, 0.01
@@ -200,7 +206,10 @@ class OwnWritesTests(ShardCase):
         self.assertEqual(lines[0].ask("GET", "k"), b"old")
 
     def test_last_write_of_a_dead_master(self) -> None:
-        """If only the third replica has it, the next one gets it before it answers."""
+        """
+        The next master fetches a write that only the third replica has before it
+        answers.
+        """
         for at, command in product((1, 3), (["GET", "k"], ["GETSET", "k", "newer"])):
             self.open()
             lines = self.connect_all()
@@ -212,7 +221,10 @@ class OwnWritesTests(ShardCase):
             self.assertEqual(lines[at].ask(*command, limit_s=limit_s), b"new")
 
     def test_last_write_of_a_skipped_master(self) -> None:
-        """The same holds if the next replica has given up on the master before."""
+        """
+        The next replica shows the last write of a dead master, even if it had given up
+        on that master before.
+        """
         self.open()
         lines = self.connect_all()
         self.simulation.injector.cut(0, 1)
@@ -254,6 +266,6 @@ class CommandTests(OneNodeCase):
         self.assertEqual([one[2] for one in told], [["pubsub"], ["pubsub"], []])
 
     def test_other_subcommands(self) -> None:
-        """The error lists those that there are."""
+        """The error lists the supported subcommands."""
         for words in ("MEET 10.1.0.9 6379", "KEYSLOT", "SLOTS 1", "FAILOVER"):
             self.assert_refused(self.ask("CLUSTER", *words.split()), "expected SLOTS")

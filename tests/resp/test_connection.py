@@ -93,7 +93,7 @@ class BadInputTests(OneNodeCase):
         self.assert_ends(b"*3000000000\r\n", "invalid multibulk length")
 
     def test_a_command_that_never_ends(self) -> None:
-        """It is given up after some time; an idle connection is not."""
+        """An incomplete command times out, but an idle connection does not."""
         line = self.connect()
         line.write(encode_command("GET", "a")[:-3])
         self.cluster.advance(COMMAND_S + 2)
@@ -172,7 +172,7 @@ class LimitTests(OneNodeCase):
         self.assertTrue(surplus[0].closed)
 
     def test_a_client_that_does_not_read(self) -> None:
-        """Its next commands wait until it reads."""
+        """A client's next commands wait until it reads its replies."""
         self.ask("SET", "a", "x" * 100_000)
         self.protocol().pauseProducing()
         self.line.write(encode_command("GET", "a") * 100)
@@ -183,7 +183,7 @@ class LimitTests(OneNodeCase):
         self.assertEqual(len(self.line.received()), 100)
 
     def test_a_lone_get_fills_the_socket(self) -> None:
-        """Its reply counts as unread until the client reads."""
+        """The reply to a lone GET counts as unread until the client reads."""
         self.ask("SET", "a", "x" * 1000)
         protocol, unread = self.protocol(), self.port_of().state.answers
         self.patch(protocol.outbox, "_send", lambda _: protocol.pauseProducing())
@@ -229,7 +229,7 @@ class LimitTests(OneNodeCase):
         self.assert_refused(replies[-2], "the limit for what one")
 
     def test_reports_in_a_transaction(self) -> None:
-        """Their replies have a limit, too."""
+        """The replies of reports in a transaction have a limit, too."""
         self.patch(meter, "REPLY_BYTES_MAX", 10_000)
         self.assert_replies(("MULTI", "OK"), *[("COMMAND", "QUEUED")] * 10)
         replies = self.ask("EXEC")
@@ -333,7 +333,10 @@ class EndTests(OneNodeCase):
         self.assertTrue(idle.closed)
 
     def test_new_client_during_a_drain(self) -> None:
-        """Its greeting and its command are answered: a balancer may still send it."""
+        """
+        A draining node answers a new client's greeting and first command, because a
+        balancer may still send clients to it.
+        """
         self.port_of(0).state.drain()
         line = self.connect()
         for greeting in ("HELLO 2", "CLIENT SETNAME new", "SELECT 1", "PING"):

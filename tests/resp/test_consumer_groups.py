@@ -41,7 +41,7 @@ class OneNodeTests(OneNodeCase):
     """Sizes, times and limits."""
 
     def test_many_pending_entries(self) -> None:
-        """Those in the head and those in rows are one list, and are counted."""
+        """The pending entries in the head and in rows form one list, and all count."""
         self.patch(consumer_group, "COUNTED_MAX", 20)
         self.ask(*CREATE)
         self.line.write(b"XADD s * job a\r\n" * 300)
@@ -78,7 +78,9 @@ class OneNodeTests(OneNodeCase):
             self.assertEqual(rows(self.node(0)), 0)
 
     def test_idle_entries_are_claimed(self) -> None:
-        """Only after their time, and the count of deliveries grows."""
+        """
+        An entry is claimed only after its idle time, and its count of deliveries grows.
+        """
         self.ask(*CREATE)
         [first] = add(self.line, "a")
         read(self.line)
@@ -90,7 +92,7 @@ class OneNodeTests(OneNodeCase):
         self.assertEqual((owner, count, idle_ms < 100), (b"bob", 2, True))
 
     def test_a_future_id(self) -> None:
-        """The group skips the entries up to it."""
+        """A group that is set to a future id skips the entries up to that id."""
         self.ask("XGROUP", "CREATE", "s", "g", "5-0", "MKSTREAM")
         for number, value in enumerate("abc", 4):
             self.ask("XADD", "s", number, "job", value)
@@ -128,7 +130,7 @@ class BlockingTests(RedisCase):
             self.cluster.advance(0.2)
 
     def test_each_entry_once(self) -> None:
-        """They are served in their order, and exist while they wait."""
+        """Waiting consumers are served in their order, and exist while they wait."""
         self.assertEqual(info(self.producer)[b"consumers"], 2)
         for line in self.workers:
             [added] = add(self.producer, "a")
@@ -138,7 +140,7 @@ class BlockingTests(RedisCase):
         self.assertEqual(len(pending(self.producer)), 2)
 
     def test_a_failover(self) -> None:
-        """They go on waiting at the next primary."""
+        """Consumers go on waiting at the next primary."""
         self.cluster.kill(self.names[0])
         self.cluster.advance(6)
         add(self.producer, "a")
@@ -159,7 +161,7 @@ class BlockingTests(RedisCase):
         self.assertEqual((read(self.producer), pending(self.producer)), ("", [added]))
 
     def test_the_group_ends(self) -> None:
-        """They get an error."""
+        """Waiting consumers get an error when their group ends."""
         self.producer.ask("XGROUP", "DESTROY", "s", "g")
         for line in self.workers:
             self.assert_refused(line.answer(), "NOGROUP")
@@ -191,14 +193,14 @@ class OvertakenWriteTests(RedisCase):
             self.cluster.advance(0.05)
 
     def test_a_new_group(self) -> None:
-        """It gets the entries whose rows were on their way when it was created."""
+        """A new group gets the entries whose rows were in transit at its creation."""
         self.add_behind_gap()
         self.assertEqual(ask(self.lines[0], *CREATE), "OK")
         self.heal()
         self.assertEqual(read(self.lines[0]), "ab")
 
     def test_a_delivery(self) -> None:
-        """It waits for the rows of earlier entries."""
+        """A delivery waits for the rows of earlier entries."""
         ask(self.lines[0], *CREATE)
         self.cluster.advance(1)
         self.add_behind_gap()
@@ -273,7 +275,10 @@ class SiteTests(SitesCase):
         self.assertEqual(pending(self.east), [])
 
     def test_ids_differ(self) -> None:
-        """Also those that two sites make in one millisecond, or that clients choose."""
+        """
+        Ids differ even if two sites make them in one millisecond, or if clients choose
+        them.
+        """
         for line in self.lines:
             line.write(
                 b"XADD s * job a\r\n" * 3 + b"XADD t 1-* job a\r\nXADD u 1 a b\r\n"
@@ -302,7 +307,7 @@ class SiteTests(SitesCase):
         self.assertEqual([read(self.west), read(self.east)], ["xf", ""])
 
     def test_both_sides_create_the_group(self) -> None:
-        """It is one group afterwards, with the pending entries of both."""
+        """The two groups merge into one, with the pending entries of both."""
         self.cut()
         ids = []
         for line, name in zip(self.lines, "ew", strict=True):
@@ -316,7 +321,7 @@ class SiteTests(SitesCase):
         )
 
     def test_setid_wins(self) -> None:
-        """It holds against the deliveries of the other side."""
+        """XGROUP SETID wins against the deliveries of the other side."""
         ask(self.east, *CREATE)
         self.add(self.east, "ab")
         self.cut()
@@ -326,7 +331,10 @@ class SiteTests(SitesCase):
         self.assertEqual(read(self.west), "ab")
 
     def test_a_copy_skips_nothing(self) -> None:
-        """It has only an id to go by, so it repeats what came after a late entry."""
+        """
+        The group of a renamed stream has only an id to go by, so it delivers again the
+        entries after a late one.
+        """
         ask(self.east, *CREATE)
         self.cut()
         self.add(self.west, "w")
@@ -338,7 +346,10 @@ class SiteTests(SitesCase):
         self.assertEqual(read(self.east), "we")
 
     def test_idle_consumers_stay_local(self) -> None:
-        """So do the tries to create a group that exists."""
+        """
+        Neither an empty poll nor a try to create an existing group waits for the other
+        site.
+        """
         ask(self.west, *CREATE)
         read(self.west)
         self.assert_refused(self.west.ask(*CREATE, limit_s=LOCAL_S), "BUSYGROUP")

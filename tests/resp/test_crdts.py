@@ -42,7 +42,7 @@ class ConflictTests(RedisCase):
         self.check_rows()
 
     def test_each_row_in_pages(self) -> None:
-        """So they do if each collection is in pages."""
+        """The tables also hold if each collection is stored in pages."""
         self.check_rows(page_size=PageSize(items=0))
 
     def check_rows(self, **tuned: object) -> None:

@@ -58,7 +58,7 @@ class DatabaseTests(RedisCase):
             self.assertEqual(self.one.ask("SET", name, 1), "OK")
 
     def test_they_are_apart(self) -> None:
-        """Each one lists and shows its own keys."""
+        """Each database lists and shows only its own keys."""
         names = sorted([*ODD, b"plain"])
         for line, value in (self.zero, b"0"), (self.one, b"1"):
             self.assertEqual([line.ask("GET", name) for name in names], [value] * 7)
@@ -87,17 +87,19 @@ class DatabaseTests(RedisCase):
         return self.zero.received()
 
     def test_flush_outlasts_a_slow_commit(self) -> None:
-        """It goes on after a commit that would end an HTTP request with an error."""
+        """FLUSHDB goes on after a commit so slow that an HTTP request would fail."""
         self.assertEqual(self.flush_slowly(2), ["OK"])
         self.assertEqual(self.zero.ask("DBSIZE"), 0)
 
     def test_flush_gives_up(self) -> None:
-        """It waits for the disk as long as other commands, and reports no success."""
+        """
+        FLUSHDB waits for the disk as long as other commands, then reports UNKNOWN.
+        """
         [reply] = self.flush_slowly(600)
         self.assert_refused(reply, "UNKNOWN")
 
     def test_select_in_a_transaction(self) -> None:
-        """It counts for the commands behind it, and only if they run."""
+        """A queued SELECT holds for the commands behind it, and only after EXEC."""
         for end, replies, after in ("DISCARD", "OK", b"0"), ("EXEC", None, b"1"):
             for command in "MULTI", "GET plain", "SELECT 1", "GET plain":
                 self.zero.ask(*command.split())
@@ -105,7 +107,10 @@ class DatabaseTests(RedisCase):
             self.assertEqual(self.zero.ask("GET", "plain"), after)
 
     def test_http_sees_what_it_saw(self) -> None:
-        """Lists and the feed have only the keys of HTTP, unless all are asked for."""
+        """
+        HTTP lists and the feed have only the keys of HTTP, unless the client asks for
+        all.
+        """
         node, wait = self.node(0), self.cluster.wait
         page = wait(
             node.reads.route_read(Operation.KEYS, "", EMPTY_PAYLOAD, NO_OPTIONS)
@@ -130,7 +135,7 @@ class ManyKeysTests(OneNodeCase):
     """Commands with more keys than a batch has."""
 
     def test_replies(self) -> None:
-        """They answer as one command."""
+        """A command that takes several batches has one reply."""
         keys = [f"k{number}" for number in range(510)]
         pairs = [word for key in keys for word in (key, key)]
         self.assertEqual(self.ask("MSET", *pairs, limit_s=9), "OK")

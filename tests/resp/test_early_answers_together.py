@@ -57,7 +57,10 @@ class CommandTests(TogetherCase):
             self.assertEqual(self.reply(at, "LLEN q"), 0)
 
     def test_long_step(self) -> None:
-        """It sees the write, and a forwarded SET of its key comes after it."""
+        """
+        A long step sees the early write, and a forwarded SET of its key comes after the
+        step.
+        """
         self.begin()
         self.write_early(1)
         send_together(self.lines[3], "APPEND k er", "SLEEP 1")
@@ -106,13 +109,16 @@ class CommandTests(TogetherCase):
             self.write_early(1, command, primary=1)
 
     def test_local(self) -> None:
-        """So does a primary with KVS_REDIS_LOCAL."""
+        """A primary with ``KVS_REDIS_LOCAL`` answers all kinds of writes early."""
         self.begin(2, redis_local=True)
         for command in "SET a 1", "INCR n", "SET b 1 NX":
             self.write_early(0, command)
 
     def test_node_without_the_setting(self) -> None:
-        """Its clients see early writes, and their own writes are durable."""
+        """
+        The clients of a node without the setting see early writes, and their own writes
+        are durable.
+        """
         self.begin()
         self.cluster.settings = replace(self.cluster.settings, redis_commit_ms=0)
         self.injector.restart(3)
@@ -162,7 +168,7 @@ class NoLossTests(TogetherCase):
         self.count_during(lambda: self.injector.view(1, 0), 3)
 
     def test_return(self) -> None:
-        """So does one that becomes a proxy again."""
+        """The clients of a stand-in miss no write when it becomes a proxy again."""
         self.start(3, 1, redis_commit_ms=400)
         self.cluster.advance(3)
         self.simulation.injector.stop(0)
@@ -171,7 +177,7 @@ class NoLossTests(TogetherCase):
         self.count_during(lambda: self.simulation.injector.start(0), 0)
 
     def test_stop_at_a_site(self) -> None:
-        """So does the primary of a site."""
+        """Clients miss no write when the primary of their site stops."""
         self.begin(sites="aabb")
         self.count_during(lambda: self.injector.stop(2), 3)
 
@@ -226,7 +232,7 @@ class NoLossTests(TogetherCase):
         self.assertEqual(self.reply(3, "WAITAOF 1 2 0"), [1, 2])
 
     def test_direct_reads_with_retired_actors(self) -> None:
-        """The primary answers them, and their node can take over."""
+        """The primary answers direct reads, and the reader's node can take over."""
         self.begin(3)
         self.client().put(self.names[2], "a", "v")
         self.injector.restart(2)
@@ -331,7 +337,7 @@ class DiskTests(TogetherCase):
         self.assert_everywhere(b"new")
 
     def test_later_delete(self) -> None:
-        """Nor a delete that wins against a write in the log."""
+        """The others do not compact a delete that wins against a write in the log."""
         self.begin(3)
         self.write_early(0)
         self.injector.kill(0)

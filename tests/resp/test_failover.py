@@ -33,7 +33,9 @@ class HandoverTests(FailoverCase):
         self.assertNotIn(self.first, self.primaries())
 
     def test_a_removal(self) -> None:
-        """The same while an operator removes it, at another node."""
+        """
+        No increment is lost, doubled or refused while another node removes the primary.
+        """
         change_view, name = (
             self.simulation.testbed.timeline.change_view,
             self.names[self.first],
@@ -44,7 +46,10 @@ class HandoverTests(FailoverCase):
         self.assertNotIn(self.first, self.primaries())
 
     def test_a_move(self) -> None:
-        """The same while it becomes a proxy; its own clients go on, too."""
+        """
+        No increment is lost, doubled or refused while the primary becomes a proxy, not
+        even one of its own clients.
+        """
         change_view, name = (
             self.simulation.testbed.timeline.change_view,
             self.names[self.first],
@@ -61,7 +66,10 @@ class HandoverTests(FailoverCase):
         self.assertEqual(self.lines[3].ask("SETNX", "lock", "two"), 0)
 
     def test_writes_that_only_a_removed_primary_has(self) -> None:
-        """It is asked although it has stepped down."""
+        """
+        The successor asks a removed primary for its writes, although that node has
+        stepped down.
+        """
         self.hold_pushes(self.first)
         self.assertEqual(self.lines[self.first].ask("SETNX", "lock", "one"), 1)
         self.simulation.injector.view(self.first, self.first)
@@ -77,7 +85,7 @@ class HandoverTests(FailoverCase):
         self.assertNotEqual(primary, self.first)
 
     def test_a_write_that_has_waited_at_a_busy_primary(self) -> None:
-        """That time does not shorten its wait for the next primary."""
+        """The time at a busy primary does not shorten the wait for the next one."""
         turn, line = self.node(self.first).runtime.turn, self.lines[self.first]
         line.send("DEL", "k")
         turn.hold()
@@ -98,7 +106,7 @@ class HandoverTests(FailoverCase):
         self.assertEqual(len(self.primaries()), 1)
 
     def test_the_only_replica_drains(self) -> None:
-        """It stays the primary until its port closes."""
+        """The only replica stays the primary until its port closes."""
         self.begin(k=1)
         self.stop(0, drains=True)
         self.cluster.advance(0.8)
@@ -114,7 +122,10 @@ class HandoverTests(FailoverCase):
         self.assertEqual(self.primaries(), [self.first])
 
     def test_no_member_reaches_the_primary(self) -> None:
-        """Its own messages still arrive, so it is not believed dead."""
+        """
+        A command succeeds although the unreachable primary still sends messages, and so
+        is not believed dead.
+        """
         for at in set(NODES) - {self.first}:
             self.simulation.injector.cut_one_way(at, self.first)
         self.assertEqual(self.lines[3].ask("SETNX", "lock", "one", limit_s=7), 1)
@@ -197,7 +208,7 @@ class SlownessTests(FailoverCase):
         return patch
 
     def test_late_refusals_of_an_idle_primary(self) -> None:
-        """They do not prolong the 12 s that a command waits for the next primary."""
+        """Late refusals do not prolong the 12 s that a command waits for a primary."""
         self.refuse_late(0.5)
         self.lines[3].send("INCR", "n")
         self.cluster.advance(12)
@@ -243,13 +254,16 @@ class RepeatTests(FailoverCase):
         return line
 
     def test_what_cannot_count_twice(self) -> None:
-        """The next primary runs it."""
+        """The next primary runs a command that is safe to repeat."""
         line = self.die_with("SETNX lock me", "SADD set a", "HSET hash f v")
         self.cluster.advance(0.5)
         self.assertEqual(line.received(), [1, 1, 1])
 
     def test_what_can(self) -> None:
-        """Only these get UNKNOWN, and they count once when the primary returns."""
+        """
+        Only commands that could count twice get UNKNOWN.  They count once when the
+        primary returns.
+        """
         self.lines[3].ask("SADD", "set", "a", "b")
         self.cluster.advance(0.1)
         line = self.die_with("INCR n", "SPOP set", "ZADD z INCR 1 a", "SETNX lock me")
@@ -264,7 +278,7 @@ class RepeatTests(FailoverCase):
         self.assertEqual(replies, [b"1", 1, b"1"])
 
     def test_a_write_that_the_next_primary_has(self) -> None:
-        """It knows the reply, even of an increment."""
+        """The next primary knows the reply, even that of an increment."""
         line = self.die_with("INCR n", "SETNX lock me", is_pushed=True)
         self.cluster.advance(0.5)
         self.assertEqual(line.received(), [1, 1])
@@ -306,7 +320,7 @@ class RepeatTests(FailoverCase):
         self.assertEqual(line.ask("GET", "lock"), b"me")
 
     def test_the_asked_node_is_removed_meanwhile(self) -> None:
-        """Its refusal denies no increment that counts."""
+        """The client gets UNKNOWN, because its increment may have counted."""
         node = self.node(3)
 
         async def lose(*_: object) -> NoReturn:
@@ -324,7 +338,7 @@ class RepeatTests(FailoverCase):
         self.assertEqual(self.lines[3].answer(limit_s=5), 1)
 
     def test_a_client_that_has_left(self) -> None:
-        """Its command runs at the next primary."""
+        """The command of a client that has closed runs at the next primary."""
         self.simulation.injector.partition(1 << self.first)
         self.lines[3].send("GETSET", "k", "sent")
         self.cluster.advance(1.5)

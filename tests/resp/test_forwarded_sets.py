@@ -18,17 +18,20 @@ from .long_steps import LongStepCase
 
 @slow
 class ForwardedSetTests(LongStepCase):
-    """It has the effect that its step would have."""
+    """A forwarded SET has the effect that its step would have."""
 
     def test_no_step(self) -> None:
-        """From replicas and from a proxy."""
+        """A plain SET runs no step, whether it comes from a replica or a proxy."""
         self.patch(step_writes, "run_steps", lambda *_, **__: self.fail("a step ran"))
         for at, line in enumerate(self.lines):
             self.assertEqual(line.ask("SET", "k", at), "OK")
             self.assertEqual(self.lines[0].ask("GET", "k"), b"%d" % at)
 
     def test_many_clients(self) -> None:
-        """Their SETs share a message, also right after those of a lone client."""
+        """
+        The SETs of many clients share a message, even right after those of a lone
+        client.
+        """
         lines = [self.connect(3) for _ in range(10)]
         for line in lines:
             line.ask("GET", "k")
@@ -68,7 +71,7 @@ class ForwardedSetTests(LongStepCase):
         self.assert_everywhere("GET k", b"last")
 
     def test_locked_key(self) -> None:
-        """It holds up no other SET of a shared request."""
+        """A SET of a locked key holds up no other SET of a shared request."""
         *others, locked = lines = [self.connect(1) for _ in range(UNSHARED_MAX + 9)]
         for line in lines:
             line.ask("GET", "k")

@@ -27,7 +27,7 @@ class FunctionTests(OneNodeCase):
         self.assert_replies(("FLUSHALL", "OK"), ("FCALL F 0", 1))
 
     def test_failed_load(self) -> None:
-        """It names its cause, and the earlier library stays."""
+        """A failed load names its cause, and the earlier library stays."""
         self.ask("FUNCTION", "LOAD", library("f"))
         for code, cause in {
             "local": "Error compiling function",
@@ -154,7 +154,10 @@ class ClusterTests(RedisCase):
         self.assert_everywhere(f=2)
 
     def test_majority_keys(self) -> None:
-        """A function uses one only on the side with the majority, declared or not."""
+        """
+        A function can use a majority key, declared or not, only on the side with the
+        majority.
+        """
         self.start(majority_keys=("*",))
         self.connect().ask(
             "FUNCTION", "LOAD", library("f", "return redis.call('incr','n')")
@@ -198,7 +201,7 @@ class CapTests(CappedCase):
         self.assertEqual(self.ask("FCALL", "f", 0), 1)
 
     def test_never_evicted(self) -> None:
-        """The oldest keys go instead."""
+        """Eviction spares libraries, and takes the oldest keys instead."""
         self.start_capped("allkeys-lru")
         self.ask("FUNCTION", "LOAD", library("f"))
         self.fill("k", 150)

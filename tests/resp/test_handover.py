@@ -66,7 +66,10 @@ class HandoverTests(LongStepCase):
         self.assertGreater(self.cluster.clock.seconds() - began, 8)
 
     def test_next_large_transaction(self) -> None:
-        """It is left to the successor, which could otherwise never catch up."""
+        """
+        A stopping primary leaves the next large transaction to its successor, which
+        could otherwise never catch up.
+        """
         stopped = self.stop_after_transaction()
         send_together(self.lines[3], "SLEEP 1", "INCR n", f"MSET {PAIRS}")
         self.cluster.advance(5)
@@ -137,7 +140,10 @@ class HandoverTests(LongStepCase):
         self.assertIn("this stop is a node failure", " ".join(map(formatEvent, logs)))
 
     def test_successor_without_room(self) -> None:
-        """It can still commit, but not the primary's last write; the log says so."""
+        """
+        The log names the full disk of a successor that can commit, but has no room for
+        the primary's last write.
+        """
         self.start(2, 2)
         disk, committing = self.cluster.disks[self.names[1]], self.cluster.committing
 
@@ -166,7 +172,7 @@ class HandoverTests(LongStepCase):
         self.assertEqual(self.node(0).primary_order.queue(), self.names[:1])
 
     def test_successor_with_room_again(self) -> None:
-        """It has not tried its disk again yet; the primary waits for that."""
+        """The primary waits until the successor has tried its disk again."""
         self.write_past_a_full_disk()
         self.simulation.injector.full(1, False)
         self.simulation.injector.stop(0, drains=False)
@@ -194,7 +200,10 @@ class HandoverTests(LongStepCase):
         self.assertTrue(self.node(1).replica.antichains.durable("k"))
 
     def test_successor_with_room_for_the_last_write(self) -> None:
-        """It lacks only a write that the primary is still committing."""
+        """
+        A successor whose disk was full gets the write that the primary is still
+        committing.
+        """
         self.stop_during_a_commit(is_known_full=True)
 
     def test_successor_fills_at_the_last_write(self) -> None:
@@ -202,7 +211,10 @@ class HandoverTests(LongStepCase):
         self.stop_during_a_commit(is_known_full=False)
 
     def test_only_other_replica_drains(self) -> None:
-        """It lags under load and has no place, but it stores: no failure is logged."""
+        """
+        No failure is logged if the draining replica still stores writes, although it
+        lags and has no place in the failover order.
+        """
         self.start(3, 2)
         self.cluster.advance(2)
         self.cluster.disks[self.names[1]].delay_s = 0.02, 0.02
@@ -279,7 +291,7 @@ class HandoverTests(LongStepCase):
         self.assertIn(cause, " ".join(map(formatEvent, logs)))
 
     def test_pop_with_a_late_reply(self) -> None:
-        """It is not undone, although the primary cannot ask the stopping node."""
+        """A pop is not undone, although the primary cannot ask the stopping node."""
         self.patch(staged_copies, "_PULLED_S", 0.05)
         self.lines[0].ask("RPUSH", "jobs", "job")
         self.slow_down(0.25)
@@ -292,7 +304,7 @@ class HandoverTests(LongStepCase):
         self.assertIsNone(self.lines[0].ask("LPOP", "jobs"))
 
     def test_wait_for_too_many(self) -> None:
-        """It gets the present number of copies."""
+        """A stop answers a pending WAIT with the present number of copies."""
         (line := self.own_client(1)).ask("SET", "a", 1)
         line.send("WAIT", 3, 0)
         self.stop(1, 5)
@@ -315,7 +327,7 @@ class SentinelTests(SitesCase):
     """The primary drains, and has not resigned yet."""
 
     def test_successor_is_named(self) -> None:
-        """By all nodes."""
+        """All nodes name the same successor as master."""
         self.spread("aaa", 0, named=False)
         old = self.lines[0].ask(*QUESTION)
         self.port_of(0).state.draining = True

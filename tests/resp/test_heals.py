@@ -44,7 +44,7 @@ class HealTests(SitesCase):
         self.assertEqual(self.primaries(), [0, 0])
 
     def test_steady_lag(self) -> None:
-        """It also yields to a replica that always lags by seconds."""
+        """A side's primary yields even to a replica that always lags by seconds."""
         self.spread("ab", 80, k=2, ordered_keys=("lock",))
         injector = self.simulation.injector
         injector.partition(0b01)
@@ -61,7 +61,9 @@ class HealTests(SitesCase):
         return [self.names.index(n.primary_order.queue()[0]) for n in self.nodes()]
 
     def test_status_after_a_restart(self) -> None:
-        """It has the other site, and no time that the node does not know."""
+        """
+        The status names the other site, and shows no time that the node does not know.
+        """
         self.spread("ab", k=2)
         self.simulation.injector.partition(0b01)
         self.cluster.advance(20)

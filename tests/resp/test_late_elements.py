@@ -71,14 +71,14 @@ class TrimTests(LateCase):
             self.assertEqual(self.read(self.lines[at]), "")
 
     def test_sort(self) -> None:
-        """It counts as a read."""
+        """SORT counts as a read."""
         self.lines[1].ask("SORT", "jobs", "BY", "nosort")
         self.heal()
         self.trim(self.lines[1], 3)
         self.assertEqual(self.read(self.lines[1]), "abBcC")
 
     def test_several_trims(self) -> None:
-        """Each spares the late elements, until as many were trimmed as read."""
+        """Each trim spares the late elements, until as many were trimmed as read."""
         self.read(self.lines[1])
         self.heal()
         for length in 6, 6, 6, 5:
@@ -86,7 +86,7 @@ class TrimTests(LateCase):
             self.assertEqual(self.lines[1].ask("LLEN", "jobs"), length)
 
     def test_another_reader(self) -> None:
-        """Its read after the merge does not count for the consumer."""
+        """Another client's read after the merge does not count for the consumer."""
         self.read(self.lines[1])
         self.heal()
         for at in 0, 1, 2:
@@ -123,7 +123,7 @@ class TrimTests(LateCase):
         self.assertEqual(self.read(line), "abBcC")
 
     def test_a_transaction_that_reads(self) -> None:
-        """It has seen all that it trims, so nothing is handed out twice."""
+        """A transaction has seen all that it trims, so nothing is handed out twice."""
         line = self.lines[1]
         self.read(line)
         self.heal()
@@ -142,7 +142,7 @@ class TrimTests(LateCase):
         self.assertEqual(self.read(line), "z")
 
     def test_insertions(self) -> None:
-        """That of the other side is late, but not one after the merge."""
+        """An insertion of the other side is late, but one after the merge is not."""
         self.read(line := self.lines[1])
         self.lines[0].ask("LINSERT", "jobs", "AFTER", "a" * self.size, "x")
         self.heal()
@@ -159,7 +159,7 @@ class TrimTests(LateCase):
         self.assertEqual(self.read(self.lines[1]), "cC")
 
     def test_lset(self) -> None:
-        """Its index means the element that the last read has shown there."""
+        """The index of LSET means the element that the last read has shown there."""
         line = self.lines[1]
         self.assertEqual(line.ask("LPOS", "jobs", "B" * self.size), 1)
         self.heal()
@@ -182,7 +182,7 @@ class FailedTrimTests(LateCase):
         self.heal()
 
     def test_full_disks(self) -> None:
-        """The client repeats it when there is room again."""
+        """The client repeats the trim when there is room again."""
         self.fail_and_repeat("PING")
 
     def test_read_meanwhile(self) -> None:
@@ -211,7 +211,10 @@ class FailedTrimTests(LateCase):
         self.read_among([], [])
 
     def test_read_among_scripts(self) -> None:
-        """Nor does that of scripts before and after the read, which use the list."""
+        """
+        The record of a read stays if scripts that use the list fail before and after
+        that read.
+        """
         read = "redis.call('lindex', KEYS[1], 0)"
         trim = "redis.call('ltrim', KEYS[1], 1, -1)"
         scripts = [read + "redis.call('incr', 'n')", read + trim, trim + read]
@@ -255,7 +258,7 @@ class FailedTrimTests(LateCase):
         self.cluster.advance(8)
 
     def test_slow_disk(self) -> None:
-        """The node repeats it when fewer writes wait."""
+        """The node repeats the trim when fewer writes wait."""
         committer = self.node(0).committer
         committer.waiting_bytes = committer.settings.commit_bytes_max
         self.lines[0].send("LTRIM", "jobs", 3, -1)
@@ -290,7 +293,10 @@ class LaggingTests(SitesCase):
     """The trim runs at a new primary, which lacks elements that were read."""
 
     def test_nothing_is_trimmed(self) -> None:
-        """Other elements have their indexes there, which the consumer has not read."""
+        """
+        At the new primary, the indexes of the trim name elements that the consumer has
+        not read.
+        """
         for size in 1, 3000:
             self.spread("abb", 0, k=2, named=False)
             old, _, proxy = self.lines
@@ -307,7 +313,9 @@ class LaggingTests(SitesCase):
             self.assertEqual(proxy.ask("LRANGE", "jobs", 0, -1), [b"y"])
 
     def test_a_lost_disk(self) -> None:
-        """Nor is anything trimmed once the cluster has given up what was read."""
+        """
+        Nothing is trimmed once the cluster has given up the elements that were read.
+        """
         self.spread("abb", 0, k=2, named=False)
         old, _, proxy = self.lines
         self.cluster.network.partition(self.names[:1], self.names[1:2])
@@ -351,7 +359,7 @@ class RepeatTests(SitesCase):
     """The answer to a transaction that reads and writes is lost with its primary."""
 
     def test_next_primary_repeats_the_read(self) -> None:
-        """Its record comes with the reply."""
+        """The record of the read comes with the next primary's reply."""
         self.spread("aaaa", 0, named=False, k=4)
         consumer, injector = self.lines[2], self.simulation.injector
         consumer.ask("RPUSH", "log", "a")
@@ -410,7 +418,9 @@ class OneWriterTests(SitesCase):
         self.assert_edits()
 
     def test_a_new_primary(self) -> None:
-        """So does one that the next primary inserts."""
+        """
+        An element that the next primary inserts after the read counts for indexes.
+        """
         self.read_two()
         self.stop_primary()
         self.assert_edits()
@@ -424,7 +434,10 @@ class OneWriterTests(SitesCase):
         self.assert_list("q", "")
 
     def test_the_last_release(self) -> None:
-        """Its insertions have no context, and its records lack the later fields."""
+        """
+        Indexes hold although the last release writes insertions without a context, and
+        records without the later fields.
+        """
         self.patch(sequence, "pack_context", lambda history, writer: b"")
         self.read_two()
         self.run_each("RPUSH r a b", "LRANGE r 0 1", "DEL r")
@@ -469,7 +482,9 @@ class StreamTests(SitesCase):
         return late, last
 
     def test_a_trim_by_id(self) -> None:
-        """Up to the last delivered id, it removes only what the group has got."""
+        """
+        A trim up to the last delivered id removes only entries that the group has got.
+        """
         late, last = self.overtake()
         for name in "az":  # These have passed the late entry.
             self.ask("XGROUP", "CREATE", "s", name, "$")
@@ -478,7 +493,7 @@ class StreamTests(SitesCase):
         self.assertEqual(self.ask("XTRIM", "s", "MINID", last), 1)
 
     def test_an_abandoned_group(self) -> None:
-        """It does not hold up a trim beyond its last delivered id."""
+        """An abandoned group does not hold up a trim beyond its last delivered id."""
         self.overtake()
         self.assertEqual(self.ask("XTRIM", "s", "MINID", 2**60), 2)
 

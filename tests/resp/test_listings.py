@@ -36,7 +36,7 @@ class ListingTests(OneNodeCase):
                 return found
 
     def test_scan(self) -> None:
-        """It returns each key once, whatever the size of its pages."""
+        """SCAN returns each key once, whatever the size of its pages."""
         for count in (10, 333, 5000):
             found = self.scan("COUNT", str(count))
             self.assertEqual(len(found), 1003)
@@ -64,7 +64,7 @@ class ListingTests(OneNodeCase):
             self.assert_replies(("DBSIZE", size))
 
     def test_old_cursors(self) -> None:
-        """A node remembers a limited number of them."""
+        """A node remembers a limited number of cursors."""
         two = LruCache[int, str](2, size=lambda cursor, after: 1)
         self.patch(self.port_of().shared.listings, "_cursors", two)
         replies = [self.ask("SCAN", "0", "COUNT", count) for count in (1, 2, 3)]
@@ -73,7 +73,7 @@ class ListingTests(OneNodeCase):
         self.assertIsInstance(self.ask("SCAN", cursors[1]), list)
 
     def test_patterns(self) -> None:
-        """They mean what they mean in Redis."""
+        """Patterns mean what they mean in Redis."""
         for pattern, keys in (
             ("k99[5-7]", [b"k995", b"k996", b"k997"]),
             ("k99[^0-8]", [b"k999"]),

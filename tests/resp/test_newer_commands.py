@@ -12,7 +12,7 @@ from .redis_case import OneNodeCase, RedisCase
 
 
 class CommandTests(OneNodeCase):
-    """They answer as in Redis."""
+    """The newer commands answer as in Redis."""
 
     def test_replies(self) -> None:
         """WITHSCORE adds the score, and WAITAOF counts the disks."""
@@ -54,7 +54,7 @@ class CommandTests(OneNodeCase):
             self.assertEqual(self.ask("EVAL", script, 0), [popped, 0])
 
     def test_monitor(self) -> None:
-        """It shows only the commands that could run."""
+        """MONITOR shows only the commands that could run."""
         (monitor := self.connect()).ask("MONITOR")
         for name in "JUGGLE", "GET", "PING":
             self.ask(name)
@@ -133,7 +133,7 @@ class Redis74Tests(OneNodeCase):
             self.assert_refused(self.ask("CLIENT", "KILL", "MAXAGE", age), error)
 
     def test_watched_keys(self) -> None:
-        """CLIENT INFO and INFO count them."""
+        """CLIENT INFO and INFO count the watched keys."""
         self.ask("WATCH", "a", "b")
         self.connect().ask("WATCH", "b")
         self.assertIn(" watch=2 ", str(self.ask("CLIENT", "INFO")))

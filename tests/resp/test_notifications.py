@@ -60,7 +60,7 @@ class EventTests(EventCase):
             self.assert_told(0.05, *expected)
 
     def test_values_that_merge(self) -> None:
-        """They have the same events; one that is emptied is deleted, not expired."""
+        """CRDTs have the same events.  An emptied one is deleted, not expired."""
         for command, *expected in (
             ("HSET h a 1 b 2", "h set"),
             ("EXPIRE h 5", "h expire"),
@@ -92,7 +92,7 @@ class EventTests(EventCase):
         self.assert_told(15, "n set")
 
     def test_a_deletion_is_told_once(self) -> None:
-        """Its compaction is no event, neither for a later subscriber."""
+        """The compaction of a delete is no event, not even for a later subscriber."""
         self.ask("SET", "k", "v")
         self.ask("DEL", "k")
         self.assert_told(0.1, "k set", "k del")
@@ -101,7 +101,10 @@ class EventTests(EventCase):
         self.assertEqual((self.node(0).storage.count(), told(late)), (0, []))
 
     def test_expiry(self) -> None:
-        """It is told once, soon, and not for a value that was renewed or replaced."""
+        """
+        An expiry is announced once and soon, but not for a value that was renewed or
+        replaced.
+        """
         for key in "abc":
             self.ask("SET", key, "v", "PX", 1000)
         self.ask("PEXPIRE", "b", 3000)
@@ -162,7 +165,10 @@ class EventTests(EventCase):
         self.assert_told(10, "k set", "k expire", "k expired")
 
     def test_many_expiries(self) -> None:
-        """All are told once, also if they have the same time and fill many pages."""
+        """
+        Each expiry is announced once, even if they have the same time and fill many
+        pages.
+        """
         self.patch(events, "EXAMINED_MAX", 7)
         at_ms = self.cluster.wall_us(self.names[0]) // 1000 + 3000
         for number in range(40):
@@ -186,7 +192,7 @@ class EventTests(EventCase):
         self.assert_told(15)
 
     def test_the_replica_of_a_proxy_dies(self) -> None:
-        """The next one continues where it has stopped."""
+        """The next replica continues where the dead one has stopped."""
         self.ask("SET", "a", "v", "EX", 2)
         self.assert_told(1, "a set", "a expire")
         self.cluster.kill(self.names[0])

@@ -44,7 +44,7 @@ class MemoryTests(SynchronousTestCase):
     """The cache by itself."""
 
     def test_limit(self) -> None:
-        """Its real memory stays below the limit, whatever the shape of the values."""
+        """The cache's real memory stays below the limit, whatever the values' shape."""
         self.patch(open_values, "BYTES_MAX", limit := 2**20)
         self.addCleanup(tracemalloc.stop)
         for count, size, values in (1, 2, 4000), (128, 2, 200), (4, 2000, 200):

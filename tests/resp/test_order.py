@@ -115,7 +115,7 @@ class HealthyTests(OrderCase):
         self.assertEqual(self.lines[3].ask("MGET", *[0, 1] * 15), values[:2] * 15)
 
     def test_a_pipeline_behind_a_large_reply(self) -> None:
-        """It goes on when the reply has left, also if that had to wait."""
+        """A pipeline goes on when a large reply has left, even if that had to wait."""
         value = b"x" * 70_000
         self.lines[0].ask("SET", "k", value)
         for line in self.lines:
@@ -123,7 +123,7 @@ class HealthyTests(OrderCase):
             self.assertEqual(replies, [value, "PONG"] * 2)
 
     def test_a_long_reply(self) -> None:
-        """A proxy waits for it, and never takes the keys for missing ones."""
+        """A proxy waits for a long reply, and never reports its keys as missing."""
         values = [bytes([letter]) * 900_000 for letter in b"abcdef"]
         for key, value in enumerate(values):
             self.lines[0].ask("SET", key, value)
@@ -171,14 +171,20 @@ class FailureTests(OrderCase):
                 self.assertEqual(line.ask("DEL", at, limit_s=1), 1)
 
     def test_killed(self) -> None:
-        """It is killed; WAIT counts only the replicas that are left."""
+        """
+        Commands go on after the primary is killed, and WAIT counts only the replicas
+        that are left.
+        """
         self.cluster.kill(self.names[self.first])
         self.assert_available()
         self.assertEqual(self.lines[self.other].ask("SET", "k", "v", "NX"), "OK")
         self.assertEqual(self.lines[self.other].ask("WAIT", 2, 300), 1)
 
     def test_suspended(self) -> None:
-        """It stands still; a decision waits until it is believed dead."""
+        """
+        While the primary is suspended, a conditional write waits until it is believed
+        dead.
+        """
         process = self.cluster.process(self.node(self.first))
         assert process is not None
         self.cluster.pause(process)
@@ -189,7 +195,7 @@ class FailureTests(OrderCase):
         self.assertEqual(waiting.answer(limit_s=4), 1)
 
     def test_cut_off(self) -> None:
-        """It is cut off, and answers its own clients."""
+        """A primary that is cut off answers its own clients, and the others go on."""
         self.simulation.injector.partition(1 << self.first)
         self.assert_available()
         self.assertEqual(self.lines[self.first].ask("SET", "k", "v", limit_s=1), "OK")

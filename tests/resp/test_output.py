@@ -32,14 +32,14 @@ class OutputTests(OneNodeCase):
         self.assert_sent("CLIENT REPLY SKIP; RESET; PING", "PONG")
 
     def test_unanswered_pop(self) -> None:
-        """Its element does not return."""
+        """An element stays popped if the client has skipped the reply."""
         self.assert_sent("RPUSH k a b; CLIENT REPLY SKIP; LPOP k", 2)
         self.line.hang_up()
         self.cluster.advance(5)
         self.assertEqual(self.connect().ask("LRANGE", "k", 0, -1), [b"b"])
 
     def test_own_message(self) -> None:
-        """It follows the reply to the command that has published it."""
+        """A client's own message follows the reply to the command that published it."""
         self.ask("HELLO", 3)
         self.assert_sent("CLIENT REPLY SKIP; SUBSCRIBE c", [b"subscribe", b"c", 1])
         message = [b"message", b"c", b"m"]

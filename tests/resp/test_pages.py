@@ -70,7 +70,9 @@ class SameRepliesTests(PagesCase):
         self.compare(range(3), [1, 4, 6])
 
     def test_long_steps(self) -> None:
-        """The same holds for steps that run in slices."""
+        """
+        A step that runs in slices sees its own changes, and those of earlier steps.
+        """
         self.patch(meter, "SHORT_US_MAX", 150)
         self.patch(slices, "SLICE_S", 0)
         self.compare(range(3, 5), [4])
@@ -136,7 +138,10 @@ class HeadTests(PagesCase):
     """What a head and a page record."""
 
     def test_changes_within_a_microsecond(self) -> None:
-        """Their heads have different items, or the second would seem a renewal."""
+        """
+        The heads of two such changes have different items, or the second would seem a
+        renewal.
+        """
         self.begin()
         self.ask("HSET", "k", *range(20))
         now_us = self.cluster.wall_us(self.names[0])
@@ -149,7 +154,9 @@ class HeadTests(PagesCase):
         self.assertEqual(len(heads), 3)
 
     def test_late_page_of_an_ended_tree(self) -> None:
-        """It is swept, although the head does not change and has another tree."""
+        """
+        A late page is swept, although the head does not change and has another tree.
+        """
         self.begin()
         self.ask("SADD", "k", *range(20))
         self.cluster.advance(10)
@@ -165,7 +172,10 @@ class HeadTests(PagesCase):
         self.assertEqual(self.rows(), before)
 
     def test_exists_needs_no_summary(self) -> None:
-        """After a page has become empty, another answers; a summary would read all."""
+        """
+        If a page has become empty, EXISTS reads another one.  A summary would read all
+        pages.
+        """
         self.begin()
         self.ask("SADD", "k", *range(40))
         kept = self.node(0).replica.antichains.summaries
@@ -190,7 +200,7 @@ class HeadTests(PagesCase):
         self.assertEqual(self.line.received()[-1:], [[200] * 3])
 
     def test_removed_items_fill_a_page(self) -> None:
-        """Their records count like items."""
+        """The records of removed items count like items."""
         history = History(removed={b"b": b""})
         page = State(ValueKind.HASH, {b"a": b"1"}, {b"a": b""}, history)
         self.assertTrue(is_full(page, PageSize(items=1)))
@@ -290,7 +300,7 @@ class SummaryTests(PagesCase):
             self.assertEqual(replies, [reply])
 
     def test_a_blocked_pop(self) -> None:
-        """It is served when the summary is complete, not with its next try."""
+        """A blocked pop is served when the summary is complete, not at its next try."""
         self.start(2, page_size=TINY, redis_local=True)
         self.cluster.advance(2)
         at = self.names.index(self.node(0).primary_order.queue()[0])
@@ -364,7 +374,7 @@ class OldValueTests(PagesCase):
     """Large values that were stored whole."""
 
     def test_next_change(self) -> None:
-        """They are read as they are, and move into pages when an item changes."""
+        """An old value is read as it is, and moves into pages when an item changes."""
         self.begin()
         older = self.patch(keyspace, "is_full", lambda *_: False)
         self.ask("HINCRBY", "k", "n", 5)

@@ -71,7 +71,10 @@ class DeliveryTests(PublishCase):
         self.assertEqual(texts(line), [b"once"])
 
     def test_a_pipeline(self) -> None:
-        """Its messages share their trips, and keep their place among the commands."""
+        """
+        The messages of a pipeline share their trips, and keep their place among the
+        commands.
+        """
         line, client = self.subscribed(3, "c"), self.connect(0)
         numbers = [b"%d" % number for number in range(300)]
         commands = [b"SET k v", *[b"PUBLISH c " + one for one in numbers]]
@@ -114,7 +117,9 @@ class DeliveryTests(PublishCase):
         self.assert_refused(ask("PUBLISH", "c" * 1025, "x"), "1024 bytes")
 
     def test_a_message_about_a_write(self) -> None:
-        """Its subscriber finds the write, also at a replica that got no push."""
+        """
+        A subscriber finds the announced write, even at a replica that got no push.
+        """
         line, reader = self.subscribed(2, "changed"), self.connect(2)
         reader.ask("READONLY")
         self.assertIsNone(reader.ask("GET", "k"))
@@ -127,7 +132,9 @@ class DeliveryTests(PublishCase):
         self.assertEqual(reader.ask("GET", "k"), b"new")
 
     def test_subscribers_that_never_read(self) -> None:
-        """However many they are, publishers and other clients are not disturbed."""
+        """
+        Any number of stuck subscribers disturb neither publishers nor other clients.
+        """
         stuck = [self.subscribed(0, "c") for _ in range(80)]
         for one in stuck:
             one.protocol.pauseProducing()
@@ -182,7 +189,7 @@ class TransactionTests(PublishCase):
         self.assertIsNone(ask("GET", "k"))
 
     def test_many_messages(self) -> None:
-        """They share their trips to the other nodes."""
+        """The messages of a transaction share their trips to the other nodes."""
         line, client = self.subscribed(3, "c"), self.connect(0)
         client.ask("MULTI")
         for number in range(300):

@@ -39,7 +39,7 @@ class ReaderTests(SynchronousTestCase):
     """A reader finds the same commands however they arrive."""
 
     def test_pieces(self) -> None:
-        """It does not matter where the input is cut."""
+        """The reader finds the same commands wherever the input is cut."""
         commands = [[b"SET", b"k", b"v\r\n" * 20], [b"PING"], [b"GET", b""]]
         data = b"".join(encode_command(*one) for one in commands) + b"\r\nPING x\n"
         expected = [*commands, [b"PING", b"x"]]
@@ -90,7 +90,9 @@ class ReaderTests(SynchronousTestCase):
         self.assertEqual(reader.next(), [b"PING"])
 
     def test_too_many_arguments(self) -> None:
-        """Such a command is skipped, too, and its error names the limit."""
+        """
+        A command with too many arguments is skipped, and its error names the limit.
+        """
         self.patch(reader_module, "ARGUMENTS_MAX", 500)
         for data in encode_command(*[""] * 501), b"a " * 501 + b"\n":
             reader = CommandReader(BYTES_MAX)

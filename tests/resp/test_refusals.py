@@ -55,7 +55,7 @@ class RefusalTests(OneNodeCase):
         self.assertNotIn("secret", unknown + restore)
 
     def test_handshake_of_redis_py(self) -> None:
-        """Its probe gets an error, as from Redis, but is no reason for a warning."""
+        """The probe of redis-py gets an error, as from Redis, but causes no warning."""
         with capturedLogs() as events:
             self.ask("CLIENT", "MAINT_NOTIFICATIONS", "ON")
         self.assertEqual((events, self.counts()), ([], {}))

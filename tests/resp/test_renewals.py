@@ -130,7 +130,7 @@ class RenewalTests(RedisCase):
         self.assertIsNone(replica.ask("GET", "k"))
 
     def test_at_a_node_that_is_being_removed(self) -> None:
-        """Its client hears of the removal, and not of a missing replica."""
+        """The client hears of the node's removal, and not of a missing replica."""
         for seed in range(4):
             history = (
                 "batch node=n0; advance milliseconds=100; view at=n0 target=n0; renew"
@@ -186,7 +186,7 @@ class MissingWriteTests(RedisCase):
         self.assert_gone(*"abcde")
 
     def test_scripts_and_transactions(self) -> None:
-        """They may change other keys, too."""
+        """A script or transaction that renews a key may change other keys, too."""
         self.ask("SET", "a", "v", "EX", 1000)
         self.ask("SET", "b", "v")
         script = "redis.call('incr', 'n') return redis.call('expire', 'a', 5)"

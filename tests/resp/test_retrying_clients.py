@@ -52,7 +52,7 @@ class ClosingTests(OneNodeCase):
         self.assertTrue(self.line.closed)
 
     def test_new_connection(self) -> None:
-        """It closes at once, since none of its commands has run."""
+        """A new connection closes at once, since none of its commands has run."""
         self.port_of().close(grace_s=1)
         self.assertTrue(self.connect().closed)
 
@@ -98,7 +98,7 @@ class ClosingTests(OneNodeCase):
         self.assertEqual((self.line.received(), self.line.closed), ([1, None], True))
 
     def test_long_pipeline(self) -> None:
-        """Its rest gets errors, however late the client reads them."""
+        """The rest of a pipeline gets errors, however late the client reads them."""
         side_of(self.line).pauseProducing()
         self.line.write(INCR * 10)
         self.port_of().close(grace_s=5)
@@ -144,7 +144,7 @@ class CutOffTests(LongStepCase):
         self.assertTrue(self.long.closed)
 
     def test_large_pipeline(self) -> None:
-        """The node reads all of it meanwhile."""
+        """The node reads the whole pipeline while the command waits."""
         send_together(self.long, *SLOW)
         self.long.write(INCR * 5000)
         self.port_of(3).close(grace_s=1).addTimeout(1, self.cluster.clock)

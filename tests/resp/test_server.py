@@ -136,7 +136,7 @@ class FigureTests(RedisCase):
             self.assertRegex(found, r"^keys=2,expires=1,avg_ttl=99\d\d\d$")
 
     def test_many_keys(self) -> None:
-        """A proxy, too, knows their number at once."""
+        """A proxy, too, knows the number of keys at once."""
         self.patch(key_counts, "LISTED_MAX", 10)
         line, ask = self.connect(3), self.connect().ask
         ask("MSET", *[word for number in range(200) for word in (number, "v")])
@@ -164,7 +164,7 @@ class FigureTests(RedisCase):
         self.assertIn("keys=201,", figures(line)["db0"])
 
     def test_a_proxy_that_is_cut_off(self) -> None:
-        """It answers, and keeps its last count."""
+        """The proxy answers INFO with its last count of keys."""
         line = self.connect(3)
         line.ask("SET", "k", "v")
         self.assertIn("keys=1,", figures(line)["db0"])
@@ -198,7 +198,7 @@ class WaitTests(RedisCase):
     """WAIT says how many replicas have the writes of a node."""
 
     def test_wait(self) -> None:
-        """It ends when there are enough, or when time is up."""
+        """WAIT ends when enough replicas have the writes, or when its time is up."""
         self.start(4, k=3)
         self.cluster.advance(2)
         line = self.connect(0)

@@ -26,7 +26,10 @@ class SessionTests(RedisCase):
             other.hang_up()
 
     def test_a_lost_node(self) -> None:
-        """It finds them also if its node was killed, in whatever it reads first."""
+        """
+        A client finds its write after its node was killed, whichever command it sends
+        first.
+        """
         questions = (
             ("GET k", b"1"),
             ("MGET k", [b"1"]),

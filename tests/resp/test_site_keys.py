@@ -42,7 +42,9 @@ class IdTests(SitesCase):
         self.assertEqual(len({*self.ids("HINCRBY", "b:id", "field", 1)}), 6)
 
     def test_other_changes_count_as_usual(self) -> None:
-        """So do other keys, other databases, and amounts below one."""
+        """
+        Other keys, other databases, decrements and amounts below one count as in Redis.
+        """
         self.spread("ab", k=2, id_keys=("1/n",))
         ask = self.lines[0].ask
         self.assertEqual(ask("INCR", "n"), 1)
@@ -72,7 +74,10 @@ class IdTests(SitesCase):
         self.assertEqual(line.ask("INCR", "n"), first + ID_STEP)
 
     def test_offsets(self) -> None:
-        """They differ, and stay when members come and go, also in a partition."""
+        """
+        The offsets of members differ, and stay when members come and go, even in a
+        partition.
+        """
         names = [Name(f"10.0.{n // 250}.{n % 250}:80") for n in range(ID_STEP + 50)]
         view = View.start(names[:3])
         sides = [view.change(name, present=True) for name in names[3:5]]
@@ -110,7 +115,7 @@ class OrderedTests(SitesCase):
             self.assertLess(self.run_all(PLAIN, 0.5)[0], LOCAL_S)
 
     def test_a_database(self) -> None:
-        """All its keys are ordered, and no others."""
+        """All keys of a named database are ordered, and no others."""
         self.spread("ab", k=2, ordered_keys=("3/*",))
         self.assertEqual(self.holders(), 2)
         for line in self.lines:
@@ -157,7 +162,7 @@ class BlockedReadTests(SitesCase):
     """``XREAD BLOCK`` waits in its site."""
 
     def test_own_entries(self) -> None:
-        """They arrive at local speed, also just after a cut."""
+        """Entries of the reader's site arrive at local speed, even just after a cut."""
         self.spread("abb")
         for is_cut in False, True:
             if is_cut:
@@ -170,7 +175,7 @@ class BlockedReadTests(SitesCase):
             self.assertEqual(self.lines[2].received(), [reply])
 
     def test_entries_of_another_site(self) -> None:
-        """They wake the reader when they arrive."""
+        """Entries of another site wake the reader when they arrive."""
         self.spread("ab", k=2)
         self.lines[1].send("XREAD", "BLOCK", 9000, "STREAMS", "log", "$")
         self.cluster.advance(0.1)
@@ -224,7 +229,10 @@ class AdviceTests(SitesCase):
         )
 
     def test_one_site(self) -> None:
-        """A failover needs ids and majority keys, for each prefix; but no order."""
+        """
+        At one site the node advises id keys and majority keys for each prefix, but no
+        ordered keys.
+        """
         self.spread("aa", k=2)
         bull, _, prefect = self.warnings(
             (*BULL_ADDS, *BULL_KEYS),
@@ -249,7 +257,7 @@ class AdviceTests(SitesCase):
         self.assertIn("KVS_ID_KEYS='my:*:id'", line)
 
     def test_no_risk(self) -> None:
-        """There is none with the settings, or at a node that is alone."""
+        """A node does not warn if it has the settings, or if it is alone."""
         for letters, settings in (
             ("ab", {"id_keys": ("*:id",), "ordered_keys": ("0/*",)}),
             ("ab", patterns_for(["bullmq"])._asdict()),

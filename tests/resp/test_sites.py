@@ -12,7 +12,10 @@ class LatencyTests(SitesCase):
     """No command waits for another site."""
 
     def test_under_load(self) -> None:
-        """Not while all nodes write one key and publish, nor as a first command."""
+        """
+        No command waits while all nodes write one key and publish, not even the first
+        of a connection.
+        """
         for letters, k in ("aabb", 3), ("abc", 3), ("aabb", 4), ("aaabb", 3):
             self.spread(letters, k=k)
             for at in range(len(letters)):
@@ -120,7 +123,9 @@ class OrderTests(SitesCase):
             self.assertEqual(self.lines[at].ask("GET", "k"), b"%d" % at)
 
     def test_a_session_moves_to_a_slow_disk(self) -> None:
-        """Its writes have not arrived while only another site has them."""
+        """
+        KVS.SESSION answers 0 while only another site has stored the session's writes.
+        """
         self.spread("ab", 80, k=2)
         process = self.cluster.process(self.node(1))
         assert process is not None

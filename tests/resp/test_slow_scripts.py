@@ -79,7 +79,7 @@ class RefusalTests(SlowScriptCase):
     """Which calls are refused."""
 
     def test_client_that_has_timed_out(self) -> None:
-        """It closes its connection, and repeats the call at any node."""
+        """A client that closes and repeats its call gets BUSY at any node."""
         first = self.send(PROXY, count())
         self.cluster.advance(5)
         first.hang_up()
@@ -126,7 +126,9 @@ class RefusalTests(SlowScriptCase):
         self.assert_runs(3)
 
     def test_other_calls_run(self) -> None:
-        """They differ in the script, a key, an argument or the database."""
+        """
+        A call runs if it differs in the script, a key, an argument or the database.
+        """
         for other, expected in (
             ([("EVAL_RO", f" {READ}", 1, "k", 6)], "b'old'"),
             ([("EVAL_RO", READ, 1, "other", 6)], "None"),
@@ -140,7 +142,7 @@ class RefusalTests(SlowScriptCase):
             self.assert_replies(line, expected)
 
     def test_pipeline(self) -> None:
-        """Its other commands run."""
+        """The other commands of a pipeline run although its script is refused."""
         self.send(PROXY, count())
         self.cluster.advance(5)
         for number, at in enumerate((PRIMARY, PROXY)):
@@ -150,7 +152,10 @@ class RefusalTests(SlowScriptCase):
         self.assert_runs(1)
 
     def test_transaction(self) -> None:
-        """It is discarded at once, although its first key is locked."""
+        """
+        A transaction with an equal call is discarded at once, although its first key is
+        locked.
+        """
         transaction = ("MULTI",), ("INCR", "a"), count(), ("EXEC",)
         first = self.send(PROXY, *transaction)
         self.cluster.advance(4.5)
@@ -197,7 +202,7 @@ class WaitingTests(SlowScriptCase):
     """Equal calls come before the first one has run for 5 s."""
 
     def test_refused_after_five_seconds(self) -> None:
-        """They are refused even if the first call ends a moment later."""
+        """Waiting calls are refused even if the first call ends a moment later."""
         first = self.send(PROXY, count(5))
         waiting = [self.send(PROXY, count(5))]
         for at, pause_s in (PRIMARY, 1), (REPLICA, 2), (PROXY, 1.8):
@@ -209,7 +214,10 @@ class WaitingTests(SlowScriptCase):
         self.assertEqual(sorted(replies), ["1", *["BUSY"] * 4])
 
     def test_second_call_would_be_short(self) -> None:
-        """It is refused even at a node of 0.8.0, which does not say that it waited."""
+        """
+        A call that has waited is refused even at a node of 0.8.0, which does not report
+        the wait.
+        """
         self.patch(RedisClient, "_with_caller", lambda _, batch: batch)
         call = "EVAL", ONCE, 1, "runs", "5"
         self.send(PROXY, call)
@@ -218,7 +226,7 @@ class WaitingTests(SlowScriptCase):
         self.assert_runs(1)
 
     def test_first_call_ends_sooner(self) -> None:
-        """All run, one after the other, however long they wait."""
+        """All calls run, one after the other, however long they wait."""
         for call, expected in (
             (count(4), ["1", "2", "3", "4"]),
             (("EVAL_RO", READ, 1, "k", 4), ["b'old'"] * 4),
@@ -239,7 +247,7 @@ class WaitingTests(SlowScriptCase):
             self.assert_replies(line, "1 BUSY")
 
     def test_behind_a_blocked_pop(self) -> None:
-        """Such a call has waited for its own pop, so it runs, as in Redis."""
+        """A call that has waited for its own blocked pop runs, as in Redis."""
         line = self.send(REPLICA, ("BLPOP", "none", 7), count(6))
         self.send(PROXY, count(6))
         self.cluster.advance(3)
@@ -268,7 +276,7 @@ class OwnCallTests(SlowScriptCase):
         self.assertEqual(self.long.ask("EXEC", limit_s=7), [5])
 
     def test_retry_of_a_node(self) -> None:
-        """It gets the result of its request."""
+        """A node's retry gets the result of its first request."""
         node = self.node(PROXY)
         try_replica = node.requests.routing.forwarder.try_replica
 

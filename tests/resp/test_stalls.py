@@ -110,7 +110,10 @@ class CoverageTests(SynchronousTestCase):
     """No command is forgotten."""
 
     def test_each_command_has_a_form(self) -> None:
-        """So has each subcommand, and a command without a fixed arity repeats words."""
+        """
+        Each command and subcommand has a form.  The form of a command without a fixed
+        arity repeats words.
+        """
         self.assertEqual({*map(name_of, FORMS)}, COMMANDS.keys() | EXTRAS.keys())
         repeating = {name_of(form) for form in FORMS if "<" in form}
         open_ended = {name for name, one in COMMANDS.items() if one.arity < 0}
@@ -187,7 +190,7 @@ class StallTests(RedisCase):
         self.assertEqual(self.stalls, {})
 
     def test_transaction_and_script(self) -> None:
-        """Nor do they in a transaction, where a script calls those that it may."""
+        """No command stalls others from a transaction, or from a script within one."""
         for form in FORMS:
             words, entry = self.largest(form), KEY_COMMANDS.get(name_of(form))
             if entry and Trait.NO_SCRIPT not in entry.traits:
@@ -196,7 +199,7 @@ class StallTests(RedisCase):
         self.assertEqual(self.stalls, {})
 
     def test_tracking_client(self) -> None:
-        """Nor do the many keys that a client with a cache reads."""
+        """A client with a cache stalls no other client when it reads many keys."""
         for form in "mget <k%>", "sunion <k%>", "eval_ro return(KEYS) % <k%>":
             self.measure(form, b"CLIENT TRACKING on".split(), self.largest(form))
         self.assertEqual(self.stalls, {})
@@ -211,7 +214,7 @@ class StallTests(RedisCase):
         self.assertEqual(self.stalls, {})
 
     def test_huge_element_of_hyperloglog(self) -> None:
-        """The loop of its hash calls no function, so count its pauses instead."""
+        """The loop of the hash calls no function, so the test counts its pauses."""
         pauses: list[float] = []
         self.patch(Slices, "pause", lambda _, us: pauses.append(us))
         self.assertEqual(self.line.ask("PFADD", "new", HUGE), 1)

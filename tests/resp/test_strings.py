@@ -123,7 +123,9 @@ class StringTests(OneNodeCase):
         )
 
     def test_append_nothing(self) -> None:
-        """It creates a missing key, and leaves a value and its time to live alone."""
+        """
+        An empty APPEND creates a missing key, and leaves a value and its TTL alone.
+        """
         self.assert_replies(("SET a abc EX 100", "OK"))
         self.assertEqual([self.ask("APPEND", key, "") for key in "ab"], [3, 0])
         self.assert_replies(("MGET a b", [b"abc", b""]), ("TTL a", 100))

@@ -161,7 +161,7 @@ class RightsTests(OneNodeCase):
         self.assertEqual(self.ask("AUTH", encode_token(token, SECRET)), "OK")
 
     def test_rights(self) -> None:
-        """Only an admin who may read all keys sees them."""
+        """Only an admin who may read all keys sees the commands of other clients."""
         self.log_in("admin read")
         self.ask("CONFIG", "SET", "slowlog-log-slower-than", 0)
         self.assertEqual(self.ask("SLOWLOG", "LEN"), 1)
@@ -173,7 +173,7 @@ class RightsTests(OneNodeCase):
         self.assert_refused(self.ask("CLIENT", "KILL", "TYPE", "normal"), "NOPERM")
 
     def test_monitor_loses_its_rights(self) -> None:
-        """It is disconnected, and sees no further command."""
+        """The monitor is disconnected, and sees no further command."""
         self.log_in("admin read")
         self.ask("MONITOR")
         self.log_in("read")

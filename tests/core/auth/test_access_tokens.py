@@ -171,7 +171,7 @@ class AuthFileTests(SynchronousTestCase):
         self.assertEqual(parse_auth_file(" \n").secrets, ())
 
     def test_comments(self) -> None:
-        """They sign nothing, keep the numbers of lines, and may follow a secret."""
+        """Comments sign nothing, keep the numbers of lines, and may follow a secret."""
         old, slashes = SECRET.decode(), "//" + "A" * 41 + "="
         comments = ["#" * 40, "-=" * 20, f"#{old}", f";{old}", f"//{old}", "# für uns"]
         lines = ["", *comments, f"{old}  # shop", f"\\#{old}", slashes]
@@ -191,7 +191,10 @@ class AuthFileTests(SynchronousTestCase):
             self.assertNotRegex(str(error), "shop|eyJ")
 
     def test_revocation_that_is_a_secret(self) -> None:
-        """It still verifies, signs nothing by default, and revokes what it names."""
+        """
+        A mistyped revocation that is a valid secret still verifies tokens, signs none
+        by default, and revokes what it names.
+        """
         name, token = "invoice-worker-production", encode_token(CART, SECRET)
         one = f"{name}/0123456789abcdef"
         for line, revoked in (

@@ -288,7 +288,10 @@ class StrangerTests(SynchronousTestCase):
         self.assertEqual(shown(world.values()[1]), {b"a": 96, b"b": 1})
 
     def test_the_folding_site_removes(self) -> None:
-        """Nor do the shares of a site that has stored its join with the proxy."""
+        """
+        Removed shares do not come back from a site that has stored its join with the
+        proxy.
+        """
         self.world.run([("remove", 1, b"a"), ("count", 1, b"a", Decimal(32))])
         self.world.run([*self.stranger, ("pull", 0, 2), ("count", 0, b"b", Decimal(1))])
         self.world.run([("pull", 0, 1)])
@@ -299,7 +302,10 @@ class GenerationTests(SynchronousTestCase):
     """R45: a process that has evicted a value writes under another id."""
 
     def test_a_join_keeps_the_new_id(self) -> None:
-        """Else its next change would remove its field that only a third site has."""
+        """
+        With the old id, the site's next change would remove its field that only a third
+        site has.
+        """
         one = Decimal(1)
         world = World(ValueKind.HASH)
         world.run([("put", 0, b"a", one), ("pull", 1, 0), ("put", 1, b"c", one)])
@@ -352,7 +358,9 @@ class DamageTests(SynchronousTestCase):
         ]
 
     def test_no_part_is_shown(self) -> None:
-        """The other one is not taken for the value, and no command builds on it."""
+        """
+        The readable sibling is not taken for the value, and no command builds on it.
+        """
         for siblings in self.antichains():
             won = winner(siblings)
             self.assertEqual(won and won.value, DAMAGED)

@@ -31,7 +31,7 @@ class StableTests(SynchronousTestCase):
         self.assertTrue(all(low.values()), "no entry says 0")
 
     def test_nothing_is_stable_while_one_has_not_reported(self) -> None:
-        """It may write anything."""
+        """A member that has not reported may still write anything."""
         self.assertEqual(stable({A: 1}, [{A: 1}, None]), {})
         self.assertEqual(stable({A: 1}, []), {A: 1})
 
@@ -74,7 +74,9 @@ class SettledTests(SynchronousTestCase):
     def test_only_a_deletion_that_won_and_is_stable_with_all_it_beat_is_sealed(
         self,
     ) -> None:
-        """Neither a value, nor a seal, nor writes that are not stable yet."""
+        """
+        No seal is written over a value, a seal, or writes that are not stable yet.
+        """
         value = Version(A, 1, "k", b"1", 5, {})
         tombstone = Version(B, 1, "k", None, 6, {})
         seal = Version(B, 2, "k", None, SEAL_TS, {B: 1})

@@ -20,7 +20,7 @@ class FenceTests(SynchronousTestCase):
     def test_it_dooms_what_the_claim_covers_and_the_list_lacks(
         self, claim: VersionVector, live: set[Dot], data: st.DataObject
     ) -> None:
-        """However the list was cut into parts."""
+        """A fence excludes the same dots however its list was cut into parts."""
         fence = Fence(claim)
         left = sorted(live)
         while left:
@@ -38,7 +38,7 @@ class FenceTests(SynchronousTestCase):
                 self.assertEqual(fence.excludes(dot), wanted)
 
     def test_a_list_that_does_not_ascend_is_refused(self) -> None:
-        """It could not be looked up in."""
+        """A fence could not search a list of counters that is not sorted."""
         for parts in ([[2, 1]], [[1], [1]], [[0]]):
             fence = Fence({A: 5})
             with self.assertRaises(ValueError):

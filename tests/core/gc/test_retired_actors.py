@@ -51,7 +51,7 @@ class RetiredTests(SynchronousTestCase):
     def test_what_is_packed_is_read_back_with_the_same_generation(
         self, steps: list[VersionVector], later: list[VersionVector], vv: VersionVector
     ) -> None:
-        """Exactly, also after more were retired."""
+        """A packed vector is read back exactly, even after more actors have retired."""
         writer = grown(steps)
         reader = grown(later, writer)
         vector = join(writer.entries(writer.head), vv)
@@ -74,7 +74,10 @@ class RetiredTests(SynchronousTestCase):
     def test_two_that_hear_of_each_other_go_by_the_same(
         self, mine: list[VersionVector], theirs: list[VersionVector]
     ) -> None:
-        """And read each other's earlier markers."""
+        """
+        Two nodes that join their logs agree on the generation, and read each other's
+        earlier markers.
+        """
         one, other = grown(mine), grown(theirs)
         both, turned = one.join(other), other.join(one)
         self.assertEqual(both.head, turned.head)
@@ -89,7 +92,7 @@ class RetiredTests(SynchronousTestCase):
 
     @given(STEPS)
     def test_it_comes_back_from_wire_and_disk(self, steps: list[VersionVector]) -> None:
-        """With every generation that was known."""
+        """An encoded log is decoded with every generation that it knew."""
         retired = grown(steps)
         again = Retired.decode(retired.encode())
         self.assertEqual(again.head, retired.head)
@@ -102,7 +105,9 @@ class RetiredTests(SynchronousTestCase):
         mine: list[VersionVector],
         theirs: list[VersionVector],
     ) -> None:
-        """And what comes of it is the same as if all had been looked at."""
+        """
+        Decoding skips known generations, and the join is the same as without that.
+        """
         both = grown(common)
         one, other = grown(mine, both), grown(theirs, both)
         for sent in (other, other.join(one), one.join(other)):
@@ -141,7 +146,10 @@ class RetiredTests(SynchronousTestCase):
         self.assertEqual(hashed, actors)
 
     def test_a_name_means_its_entries(self) -> None:
-        """However they came together, with smaller counters in between or not."""
+        """
+        Equal entries give a generation the same name, in whichever order and steps they
+        retired.
+        """
         one, two = kvs.ACTORS[:2]
         names = {
             NO_RETIRED.retire({one: 3, two: 1}).head,
@@ -159,7 +167,7 @@ class RetiredTests(SynchronousTestCase):
         self.assertFalse(has_marker(retired.unpack(packed)))
 
     def test_who_writes_after_all_stands_in_vectors_again(self) -> None:
-        """A wrong decision costs a few bytes."""
+        """A retired actor that writes again only costs its entry in vectors."""
         actor = kvs.ACTORS[0]
         retired = NO_RETIRED.retire({actor: 3})
         packed = retired.pack({actor: 4}, retired.head)
@@ -191,7 +199,9 @@ class MayRetireTests(SynchronousTestCase):
     """``may_retire``."""
 
     def test_only_actors_that_write_no_more_and_that_all_members_have(self) -> None:
-        """Not an actor that still writes, or with writes that a member may lack."""
+        """
+        An actor does not retire while it writes, or while a member may lack its writes.
+        """
         done, writing, lacked, heard = kvs.ACTORS[:4]
         vv = {done: 2, writing: 1, lacked: 5, heard: 1}
         found = may_retire(
@@ -214,7 +224,10 @@ class LayeredTests(SynchronousTestCase):
     def test_like_dicts(
         self, a: VersionVector, b: VersionVector, x: VersionVector, y: VersionVector
     ) -> None:
-        """With equal, later, unrelated and no bases, and with writes after retiring."""
+        """
+        Layered vectors act like dicts with equal, later, unrelated and no bases, and
+        with writes after retiring.
+        """
         vectors = [_layered(base, y) for base in (a, b, join(a, b), {})]
         self.assertEqual(dict(vectors[0]), join(a, y))
         for left, right in product([*vectors, _layered(a, x)], repeat=2):

@@ -143,7 +143,9 @@ class CodecTests(SynchronousTestCase):
         )
 
     def test_what_is_passed_on_is_compressed_only_if_that_helps(self) -> None:
-        """Long texts are, for slow links; small messages and photos are not."""
+        """
+        Long texts are compressed for slow links; small messages and photos are not.
+        """
         noise = random.Random(1).randbytes(4 * SAMPLE_BYTES)
         for body, form in (
             (b"x" * (SAMPLE_BYTES // 2), PLAIN),
@@ -170,7 +172,7 @@ class CodecTests(SynchronousTestCase):
         self.assertIn("unpacks to 1000000", self.refused(bomb, codec=codec))
 
     def test_a_size_that_is_not_said_is_refused(self) -> None:
-        """A packed message says how long it will be, or it is none."""
+        """A compressed message is refused unless it states its unpacked size."""
         writer = zstandard.ZstdCompressor(write_content_size=False)
         packed = writer.compress(encoded(NextPart(session=1, index=1))[1:])
         self.assertIn("-1: unknown", self.refused(PACKED + packed))
@@ -183,7 +185,7 @@ class CodecTests(SynchronousTestCase):
         self.refused(PACKED)
 
     def test_an_unknown_form_is_refused(self) -> None:
-        """So that a later form is not misread."""
+        """An unknown first byte is refused, so that a later format is not misread."""
         self.assertIn(
             "unknown first byte", self.refused(b"\2" + encoded_next_part()[1:])
         )

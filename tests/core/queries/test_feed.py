@@ -349,7 +349,10 @@ class TrapTests(ReplicaCase):
         self.assertIn("b", reader.copy)
 
     def test_reader_catches_up_while_clients_write_other_keys(self) -> None:
-        """Even if they change more keys between two pages than a page can report."""
+        """
+        A reader catches up even if clients change more keys between two pages than a
+        page can report.
+        """
         (a,) = self.stations(1)
         reader = Reader(self, "a/", examined_max=1)
         reader.follow(a)

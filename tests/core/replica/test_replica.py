@@ -15,7 +15,7 @@ from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload, before
 
 
 class WriteTests(ReplicaCase):
-    """``put`` (R2, R3)."""
+    """The versions, pasts and timestamps that ``put`` makes."""
 
     def test_a_write_follows_all_that_its_node_has_and_its_client_knows(self) -> None:
         """As long as the node lacks nothing, this includes writes of other keys."""
@@ -42,7 +42,10 @@ class WriteTests(ReplicaCase):
         )
 
     def test_an_edit_replaces_no_missing_write(self) -> None:
-        """Not even one that its client knows: that may be an increment (R33)."""
+        """
+        An edit does not replace a missing write even if its client knows that write,
+        which may be an increment.
+        """
         a, b = self.stations(2)
         missing = a.put("k")
         (edit,) = b.replica.put_together(
@@ -51,7 +54,10 @@ class WriteTests(ReplicaCase):
         self.assertFalse(leq(missing.version.upto, edit.version.past))
 
     def test_a_write_of_two_keys_replaces_the_versions_of_both(self) -> None:
-        """Also while the node lacks writes that it has heard of."""
+        """
+        The write replaces both versions even while the node lacks writes that it has
+        heard of.
+        """
         a, b, c = self.stations(3)
         x, y, unseen = a.put("x"), a.put("y"), b.put("k")
         c.pull(a)
@@ -157,7 +163,9 @@ class ReadTests(ReplicaCase):
         self.assertEqual([a.value(), a.value("other")], [b"2", b'"v"'])
 
     def test_a_payload_that_is_not_covered_makes_the_answer_stale(self) -> None:
-        """A node that lacks what its client knows says so; once it has it, it does."""
+        """
+        A read is stale until the node has committed the writes that its client knows.
+        """
         a, b = self.stations(2)
         payload = a.put("x").payload
         read = b.read("k", payload)

@@ -33,7 +33,10 @@ class StageTests(ReplicaCase):
         self.assertEqual(a.storage.result, b.storage.result)
 
     def test_the_clock_moves_with_the_stage(self) -> None:
-        """From then on the node knows that it lacks what these versions follow."""
+        """
+        Once a stage is valid, the node knows that it lacks the writes that the staged
+        versions follow.
+        """
         a, b, c = self.stations(3)
         unseen = c.put("x")
         version = a.put("k", payload=unseen.payload).version
@@ -123,7 +126,10 @@ class StageTests(ReplicaCase):
         self.assertEqual([v.dot for v in b.replica.antichains.applied("k")], [new.dot])
 
     def test_when_the_rest_continues_a_list(self) -> None:
-        """Not if the sender may have compacted what replaced a listed version."""
+        """
+        A resumed transfer does not continue the list of live versions if the sender may
+        have compacted what replaced a listed one.
+        """
         a, b = self.stations(2)
         old = a.put("k", b"1").version
         begun = structs.replace(a.delta(session=1), floor=old.upto, full=True)
@@ -142,7 +148,10 @@ class StageTests(ReplicaCase):
             self.assertEqual(stage.fence.excludes(new.dot), not listed)
 
     def test_an_older_store_cannot_send_the_rest(self) -> None:
-        """As when a twin answers, which has forgotten no pasts."""
+        """
+        A transfer is not resumed from an older store, such as that of a twin that has
+        forgotten no pasts.
+        """
         a, b = self.stations(2)
         x = a.put("x").version
         delta = a.delta(session=1)
@@ -327,7 +336,7 @@ class ForgetTests(ReplicaCase):
     """``forget_all`` (R13, R15)."""
 
     def test_a_demoted_node_keeps_its_clock_and_nothing_else(self) -> None:
-        """Its writes replace nothing that it cannot show any more."""
+        """The writes of a demoted node replace nothing that it has dropped."""
         a, b = self.stations(2)
         a.put("x")
         b.pull(a)

@@ -42,7 +42,9 @@ class AnswerTests(DeleteCase):
     """What a DELETE is answered."""
 
     def test_a_deleted_key_is_gone_at_once_and_can_be_put_again(self) -> None:
-        """200, then 404 wherever that client asks, then 201."""
+        """
+        DELETE answers 200, the client then gets 404 at any node, and a PUT gets 201.
+        """
         self.start(4)
         client = self.client()
         client.put(self.names[0], "k", "v")
@@ -86,7 +88,10 @@ class CompactionTests(DeleteCase):
     """What is left of keys that were deleted."""
 
     def test_at_rest_nothing_is_left_of_deleted_keys_and_a_dot_of_others(self) -> None:
-        """On every node, proxies and all."""
+        """
+        Each replica keeps one version without a past for a live key, and none for a
+        deleted key.
+        """
         self.start(4)
         client = self.client()
         for number in range(20):
@@ -106,7 +111,7 @@ class CompactionTests(DeleteCase):
         self.assertEqual(self.values("k3") | self.values("k13"), {None, "2"})
 
     def test_a_dead_member_holds_up_compaction_and_nothing_else(self) -> None:
-        """Until it is back, or removed."""
+        """Writes go on, and compaction resumes when the dead member is removed."""
         self.start(4)
         client = self.client()
         client.put(self.names[0], "k", "v")
@@ -124,7 +129,10 @@ class CompactionTests(DeleteCase):
         self.assertEqual(self.values("k"), {None})
 
     def test_the_last_write_of_a_removed_member_stays_deleted(self) -> None:
-        """It was beaten by a delete, and arrives some seconds after the removal."""
+        """
+        A write that a delete has beaten stays deleted if it arrives some seconds after
+        the removal.
+        """
         self.start(3)
         one, _, three = self.names
         self.client().put(one, "k0", "old")
@@ -241,7 +249,7 @@ class CompactionTests(DeleteCase):
         self.assertEqual(sizes[:9], [20, 10, 5, 5, 5, 5, 7, 9, 12])
 
     def test_seals_are_dropped_without_reading_their_keys(self) -> None:
-        """Nothing is left of them, also in the cache, and each has a grave."""
+        """Nothing is left of a seal, not even in the cache, and each has a grave."""
         self.start(2, k=2)
         client, replica = self.client(), self.node(1).replica
         keys = [f"k{number}" for number in range(5)]
@@ -264,7 +272,7 @@ class CompactionTests(DeleteCase):
         self.assertEqual((storage.count(), storage.count_graves()), (0, 5))
 
     def test_a_store_survives_a_kill_in_the_middle_of_it(self) -> None:
-        """Whichever slice was under way: the rest follows after the start."""
+        """Compaction finishes after a restart, whichever slice was under way."""
         self.start(3, compact_versions=2)
         client = self.client()
         for number in range(12):
@@ -285,7 +293,7 @@ class ProxyTests(DeleteCase):
 
     @slow
     def test_a_proxy_keeps_nothing_that_all_replicas_have(self) -> None:
-        """It stores as little as one that never wrote; what is deleted stays so."""
+        """The proxy ends with an empty store, and deleted keys stay deleted."""
         self.start(4)
         self.simulation.injector.partition(0b1000)
         self.cluster.advance(5)
@@ -333,7 +341,10 @@ class ReturnTests(DeleteCase):
     """Members that were away while something was deleted."""
 
     def test_a_member_that_comes_back_after_a_partition_deletes_too(self) -> None:
-        """And its own write that knew nothing of the delete is decided by time."""
+        """
+        The member applies the deletes.  Timestamps decide between a delete and the
+        member's concurrent write.
+        """
         self.start(3)
         client = self.client()
         client.put(self.names[0], "k", "v")
@@ -420,7 +431,7 @@ class GrowthTests(DeleteCase):
         self.cluster.advance(REST_S)
 
     def test_a_hundred_restarts_cost_no_more_than_two(self) -> None:
-        """In what clients carry, what nodes exchange, and what each commit writes."""
+        """Restarts enlarge neither payloads, nor peer messages, nor commits."""
         self.start(3)
         self.restart(self.names[2], 2)
         self.cluster.advance(REST_S)
@@ -434,7 +445,10 @@ class GrowthTests(DeleteCase):
         self.assertGreater(len(vv), 100, "no actor was forgotten")
 
     def test_a_dead_member_makes_no_token_long(self) -> None:
-        """Although a node that starts anew cannot ask it what it knows."""
+        """
+        Payloads stay short although a restarted node cannot ask the dead member what it
+        knows.
+        """
         self.start(4)
         self.restart(self.names[2], 20)
         self.simulation.injector.kill(1)
@@ -468,7 +482,10 @@ class GrowthTests(DeleteCase):
         self.assertNotEqual(self.node(0).replica.shared_generation, before)
 
     def test_a_cluster_that_never_rests_retires_actors_too(self) -> None:
-        """However often clients write: else what they carry grew with every start."""
+        """
+        Actors retire however often clients write, or payloads would grow with every
+        start.
+        """
         self.start(3)
         client = self.client()
         for number in range(12):
@@ -571,13 +588,19 @@ class GrowthTests(DeleteCase):
         return client
 
     def test_a_read_asks_for_a_marker_that_its_node_does_not_know(self) -> None:
-        """Seed 612806: a twin had confirmed the generation."""
+        """
+        The read is fresh although its node did not know the payload's marker.  That
+        happens if a twin has confirmed the generation (seed 612806).
+        """
         client = self.marked_for_two()
         self.assertEqual(client.get(self.names[2], "k"), "known")
         self.assertFalse(client.stale)
 
     def test_a_write_asks_for_a_marker_that_its_node_does_not_know(self) -> None:
-        """Else it would not come after what its client has read."""
+        """
+        Without the marker's entries, the write would not come after what its client has
+        read.
+        """
         client = self.marked_for_two()
         self.assertEqual(client.put(self.names[2], "k", "next").status, 200)
         self.assertFalse(client.stale)
@@ -588,7 +611,7 @@ class GrowthTests(DeleteCase):
         self.assertEqual(client.delete(self.names[2], "other").status, 404)
 
     def test_the_feed_asks_for_a_marker_that_its_node_does_not_know(self) -> None:
-        """Else its pages would pass the marker on as an actor."""
+        """Without the marker's entries, pages would pass the marker on as an actor."""
         token, node = self.marked_for_two().token, self.node(2)
         opening = node.requests.reading.watches.open(
             WatchOptions(), node.tokens.decode(token), ends=True

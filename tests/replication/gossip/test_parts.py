@@ -56,7 +56,9 @@ class SessionTests(ClusterCase):
         return self.ask(NextPart(session=session, index=index), by=by)
 
     def test_a_delta_ends_with_the_process_that_began_it(self) -> None:
-        """Another process does not go on with a delta of its own."""
+        """
+        A restarted sender refuses the parts of a delta that its earlier process began.
+        """
         first = self.pull()
         assert first is not None
         self.simulation.injector.restart(0)
@@ -67,7 +69,10 @@ class SessionTests(ClusterCase):
         self.assertIsInstance(self.part(second.session, 1), PartAnswer)
 
     def test_parts_come_in_order_and_the_last_may_come_again(self) -> None:
-        """Three, three and one; an answer that was lost can be asked for once more."""
+        """
+        Seven versions come in parts of three, three and one.  The receiver can ask
+        again for a lost answer.
+        """
         first = self.pull()
         assert first is not None
         self.assertEqual(len(first.versions), 3)
@@ -95,7 +100,7 @@ class SessionTests(ClusterCase):
             self.assertIsInstance(asked, Refused)
 
     def test_who_wants_one_part_gets_all_or_nothing(self) -> None:
-        """A node that is receiving a delta in parts takes no second such."""
+        """A pull that asks for one part gets nothing if the delta needs several."""
         self.assertIsNone(self.pull(one_part=True))
 
     def test_a_withheld_delta_is_not_read(self) -> None:
@@ -108,7 +113,9 @@ class SessionTests(ClusterCase):
         self.assertIsNone(self.pull(one_part=True))
 
     def test_deltas_in_parts_are_few_at_a_time(self) -> None:
-        """Each holds the store's past: beyond the limit, others wait."""
+        """
+        Each transfer holds a snapshot of the store, so those beyond the limit wait.
+        """
         sessions = [self.pull(), self.pull(by=parse_name("10.0.0.201:8080"))]
         self.assertNotIn(None, sessions)
         self.assertIsNone(self.pull(by=STRANGER))
@@ -184,7 +191,10 @@ class ReceiverTests(ClusterCase):
     """What a receiver makes of what it is given."""
 
     def test_a_delta_that_is_refused_is_not_under_way(self) -> None:
-        """Else no other one in parts would ever be received."""
+        """
+        If a refused delta stayed under way, the node could never receive another one in
+        parts.
+        """
         self.start(2, k=2)
         node, peer = self.node(0), self.names[1]
         bad = Delta(
@@ -214,7 +224,10 @@ class ReceiverTests(ClusterCase):
         self.assertTrue(copied)
 
     def test_a_copy_goes_on_after_its_snapshot_was_closed(self) -> None:
-        """Its sender never keeps one for more than a tenth of the copy."""
+        """
+        A copy ends although its sender never keeps a snapshot for more than a tenth of
+        it.
+        """
         self.start(2, k=2, delta_part_versions_max=1)
         for number in range(200):
             self.client().put(self.names[0], f"k{number}", "v")

@@ -210,7 +210,9 @@ class StalenessTests(LookupCase):
         self.assertEqual(answer.status, 200)
 
     def test_a_proxy_that_has_dropped_its_writes(self) -> None:
-        """Its answer to a pull does not say what it has acknowledged."""
+        """
+        Reads are not stale, although the proxy has dropped writes that it acknowledged.
+        """
         self.start(2, k=1)
         self.simulation.injector.partition(0b01)
         self.put(1, "k", b"1")

@@ -83,7 +83,7 @@ class SharedGetTests(ProxyCase):
     """With one replica."""
 
     def test_each_gets_its_own_answer_from_one_message(self) -> None:
-        """Values, missing keys, ETags and bare values."""
+        """One message answers GETs of values, missing keys, ETags and bare values."""
         self.put("a", "1")
         self.put("b", "2")
         unless = RequestOptions(read=ReadOptions(unless=(etag_of(self, "b"),)))
@@ -100,7 +100,7 @@ class SharedGetTests(ProxyCase):
         self.assertEqual(self.kinds(), ["ForwardGets"])
 
     def test_a_read_that_waits_delays_no_other(self) -> None:
-        """Its payload names a write that the replica does not have."""
+        """A GET whose payload names a missing write holds up no other GET."""
         payload = self.put("a", "1")
         [(actor, counter)] = payload.vector.items()
         waits = self.get("a", Payload({actor: counter + 1}, 0))
@@ -129,7 +129,9 @@ class SharedGetTests(ProxyCase):
         self.assertEqual(len(self.flushLoggedErrors(RuntimeError)), 1)
 
     def test_large_values_travel_alone(self) -> None:
-        """So the small ones need not wait for them."""
+        """
+        A large value takes a message of its own, so small ones need not wait for it.
+        """
         large = "x" * GETS_BYTES_MAX
         self.put("large", large)
         self.put("small", "1")
@@ -140,7 +142,9 @@ class SharedGetTests(ProxyCase):
         self.assertEqual(self.kinds()[2:], ["ForwardGets"])
 
     def test_messages_are_limited(self) -> None:
-        """In the number of GETs, and in the length of payloads."""
+        """
+        A message has limits for the number of GETs and for the length of payloads.
+        """
         self.put("a", "1")
         for reading in [self.get("a") for _ in range(GETS_MAX + 1)]:
             self.assertEqual(self.value(reading), "1")
@@ -195,7 +199,9 @@ class SeveralReplicasTests(ProxyCase):
         self.assertEqual(self.kinds(), ["ForwardGets", "ForwardGets"])
 
     def test_a_slow_replica_is_asked_again_if_the_next_cannot_answer(self) -> None:
-        """Its answer is late, but better than that of the proxy itself."""
+        """
+        The slow replica's answer is late, but better than that of the proxy itself.
+        """
         self.simulation.injector.pause(0, 250)
         self.node(1).requests.routing.in_flight.refuse()
         self.read(2)
@@ -214,7 +220,7 @@ class SeveralReplicasTests(ProxyCase):
         self.assertEqual(self.kinds(), ["ForwardGets", "ForwardGets"])
 
     def test_a_stop_waits_for_gets_that_are_not_sent_yet(self) -> None:
-        """They were accepted, so they are answered."""
+        """The proxy has accepted these GETs, so it answers them."""
         reading = self.get("a")
         self.cluster.wait(self.node(PROXY).stop())
         self.assertEqual(self.successResultOf(reading).status, 200)

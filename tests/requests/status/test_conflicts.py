@@ -174,7 +174,10 @@ class KindTests(_Heals):
         self.assertEqual(found, [("n", *self.names), ("k", *self.names)])
 
     def test_delta_in_parts(self) -> None:
-        """So it does if the writes of the other side need several messages."""
+        """
+        Each replica lists the same losses if the other side's writes need several
+        messages.
+        """
         self.check(delta_part_versions_max=3)
 
 
@@ -183,7 +186,9 @@ class ListTests(_Heals):
     """The list of a cluster."""
 
     def test_same_at_each_node(self) -> None:
-        """A proxy and a restarted replica show it, too; dead members are named."""
+        """
+        A proxy and a restarted replica show the list, too; dead members are named.
+        """
         self.start(4, k=3)
         self.diverge("SET k 0", "SET k 1", "DEL k")
         self.cluster.advance(15)
@@ -218,7 +223,7 @@ class ListTests(_Heals):
         self.assertEqual(cut.dropped_ts, self.listed().losses[1].ts)
 
     def test_many_conflicts(self) -> None:
-        """They are examined a few in each turn, and each node logs one line."""
+        """A node examines a few conflicts in each turn, and logs one line."""
         self.start(2, k=2, delta_part_versions_max=100)
         turns = list[float]()
 

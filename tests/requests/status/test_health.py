@@ -20,7 +20,9 @@ class ReadyTests(ClusterCase):
         ]
 
     def test_all_of_a_healthy_cluster(self) -> None:
-        """Replicas, which serve, and a proxy, which reaches them."""
+        """
+        Replicas are ready because they serve, and a proxy because it reaches them.
+        """
         self.start(4)
         self.cluster.advance(3)
         self.assertEqual(self.ready(), [True] * 4)
@@ -40,7 +42,9 @@ class ReadyTests(ClusterCase):
         self.assertEqual(self.ready(), [True] * 3)
 
     def test_a_restarted_replica_that_reaches_one_that_serves(self) -> None:
-        """It hands on until it has caught up, so it may be asked at once."""
+        """
+        The replica forwards requests until it has caught up, so it is ready at once.
+        """
         self.start(3)
         self.cluster.advance(3)
         self.cluster.kill(self.names[2])
@@ -55,7 +59,10 @@ class ReadyTests(ClusterCase):
         self.assertEqual(self.ready(), [True] * 3)
 
     def test_a_proxy_that_is_cut_off(self) -> None:
-        """Not while it knows of replicas that serve; again when it is all there is."""
+        """
+        The proxy is not ready while it believes that replicas serve.  It is ready again
+        when it stands in for them.
+        """
         self.start(4)
         self.cluster.advance(3)
         self.simulation.injector.partition(0b1000)

@@ -70,7 +70,10 @@ class BlockedCompactionTests(OutlookCase):
         self.assertGreater(self.value("kvs_compaction_blocked_seconds", self.away), 48)
 
     def test_a_member_that_has_returned_is_forgotten(self) -> None:
-        """Also if it returns while this node restarts; the next restart finds none."""
+        """
+        The member is forgotten even if it returns while this node restarts.  The next
+        restart finds no record of it.
+        """
         self.restart()
         self.simulation.injector.start(2)
         self.cluster.advance(8)
@@ -79,7 +82,7 @@ class BlockedCompactionTests(OutlookCase):
         self.assertNotIn("compaction", status_table(self.status()))
 
     def test_a_removed_member_is_forgotten(self) -> None:
-        """It never reports, but no longer blocks compaction."""
+        """A removed member never reports, but no longer blocks compaction."""
         self.restart()
         self.cluster.advance(4)
         self.change_view(0, "remove", self.away)

@@ -154,5 +154,5 @@ class PaceTests(ChangeCase):
         self.assertLess(self.most_stored(lambda key: Write(key, b"1", ttl_s=1)), 45)
 
     def test_deleted_values(self) -> None:
-        """So are deleted ones."""
+        """Deleted values are removed as fast as they come."""
         self.assertLess(self.most_stored(lambda key: Write(key, b"1"), Write), 45)
