@@ -11,7 +11,7 @@ class WhereTests(SynchronousTestCase):
     """The health check follows the variables that tell the node where to listen."""
 
     def assert_asks(self, host: str, port: int, **environment: str) -> None:
-        """With this environment it asks there."""
+        """Assert that the health check asks this address in this environment."""
         self.assertEqual(where(environment), (host, port))
 
     def test_without_variables(self) -> None:
