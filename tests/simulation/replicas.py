@@ -99,7 +99,9 @@ class ReplicaWorld:
         """Return for each node which node took the write that it shows for a key."""
         replicas = [process.replica for process in self.processes.values()]
         shown = [one.read(self.keys[key], EMPTY_PAYLOAD).version for one in replicas]
-        return [one and self.names.index(actor_name(one.actor)) for one in shown]
+        return [
+            self.names.index(actor_name(one.actor)) if one else None for one in shown
+        ]
 
     def send(self, message: Message) -> None:
         """Put something on the network."""
