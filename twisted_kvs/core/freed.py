@@ -10,9 +10,10 @@ Yet a replica cannot simply drop them::
     the partition heals
 
 The key must be gone, as after a short partition.  Had the other nodes dropped their
-version, the set that it has beaten would be shown.  A tombstone in its place is not
-enough either.  An absent member may have got the value and extended its TTL, and that
-renewal must win.  A renewal is recognised by its equal timestamp and bytes.
+version, the set that it has beaten would be shown.  A tombstone in its place would show
+the set, too, because a delete removes no concurrent set.  Also, an absent member may
+have got the value and extended its TTL, and that renewal must win.  A renewal is
+recognised by its equal timestamp and bytes.
 
 So a replica overwrites the value with 13 bytes: the byte ``FREED``, a CRC-32 of the
 value, and its expiry.  The version keeps the timestamp of the original, and names the

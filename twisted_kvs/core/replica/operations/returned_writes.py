@@ -4,7 +4,8 @@ Recovers writes that the cluster gave up as lost, but that a node still has.
 A node was removed while it was cut off, or its old disk is put back::
 
     node C      writes key = new during a partition
-    operator    removes C; the others give its write up as lost
+    the client  writes at node A, with a causal payload that names C's write
+    operator    removes C; the others give that missing write up as lost
     node A      writes key = newer
     operator    adds C again
 
