@@ -14,10 +14,10 @@ meanwhile, and an ordinary tombstone must still be there to win against that wri
 this module removes only what no merge can need:
 
 * Seals that the present members have.  A seal is a tombstone that replaces older
-  versions, but wins against no concurrent write.  Pops write seals, so the list above
-  keeps fewer than 25 internal keys.  On its return, node 2 gets a full join, a list of
-  all versions that still exist, and removes the jobs that were popped.  That is
-  costly, so seals stay while they are few.
+  versions, but wins against no concurrent write.  Pops write seals.  On its return,
+  node 2 gets a full join, a list of all versions that still exist, and removes the jobs
+  that were popped.  That is costly, so seals stay until tombstones take more than
+  ``tombstone_bytes_min`` (1 MiB), or a quarter of the cap for eviction if that is less.
 * The bytes of expired plain values, if they have at least ``FREED_BYTES_MIN``.
 * The tombstones of evicted plain values, once they exceed their budget.  A Bloom filter
   of their keys replaces them, and a record (the bypass) names the absent members.  When
@@ -26,8 +26,9 @@ this module removes only what no merge can need:
 ``Compactor`` finds that a dead member blocks compaction, and describes that as an
 ``Absence``.  ``CompactionPasses`` then calls ``slices`` at the end of each pass.
 
-The case is ``test_queue_leaves_nothing`` in ``tests/protocol/test_absences.py``.  All
-cases: ``docs/internals/protocol/eviction.md``.
+The case is ``test_queue_leaves_nothing`` in ``tests/protocol/test_absences.py``.  With
+its limit of 2,000 bytes, fewer than 25 internal keys remain.  All cases:
+``docs/internals/protocol/eviction.md``.
 
 Rules: R6, knowledge, applied and durable; R9, delete; R12, stable; R46, absent members.
 """

@@ -9,7 +9,8 @@ The primary can be far ahead of its successor, the next replica in the failover 
     node 2    SET lock second NX    if node 0 just exits: OK, so two clients hold it
 
 It is not enough to resign at once and keep the port open.  The successor would have to
-copy the transaction before it takes over, and no command would run for 10 s.
+copy the transaction before it takes over.  For those 10 s, conditional commands would
+wait or fail, and plain reads would miss the transaction.
 
 So the primary keeps its role, and gossips with its successor until that has nearly all
 writes.  Then it resigns, tells all members, and passes on the rest.  Clients are

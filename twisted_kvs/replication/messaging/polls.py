@@ -5,7 +5,7 @@ Such a member is called undiallable.  It can still send small deltas (batches of
 writes) in the gossip that it starts.  But the receiver must pull a large delta, part by
 part::
 
-    node 1    MSET of 100 keys, during a partition; that takes many parts
+    node 1    MSET of 100 keys, during a partition; say that a part holds 5 keys
     the partition heals, but only node 1 can open connections
     node 0    cannot connect to pull them, and would never get the keys
 
