@@ -3,7 +3,7 @@ Answers the requests of shops at head office, and keeps each shop to its own rul
 
 A rule is one mirrored prefix or moved list.  All shops with ``--send orders`` add to
 one list, so a stolen shop that could read this list would see the orders of all others.
-Rights for Redis commands could not say "add to this list, but never read it".  So a
+An ordinary access token would not do, since ``LPUSH`` needs the right to read.  So a
 shop sends no commands, but the calls of ``calls/``, each of which names its rule.
 
 Invariant: a shop gets only the calls that a rule in head office's record of that shop

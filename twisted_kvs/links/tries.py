@@ -1,16 +1,18 @@
 """
 Keeps a refused rule of a link from trying again several times a second.
 
-Head office refuses a shop's orders for a day.  Each try opens a change feed, which
-takes a TLS handshake, and may get a step further before it is refused.  An ordinary
-backoff would count that step as a success.  The shop would then try four times a
-second, and the reason in its status would come and go, with a report each time.
+Head office refuses a rule of a shop for a day.  Each try opens a change feed, which
+takes a TLS handshake for a ``--pull`` or ``--receive``.  A try may get a step further
+before it is refused.  An ordinary backoff would count that step as a success.  The shop
+would then try several times a second, and the reason in its status would come and go,
+with a report each time.
 
 So a refusal stands until the rule has caught up, or has run for ``SETTLE_S``.  The
 longer it stands, the longer the rule waits between its tries.
 
 ``Link`` calls ``begin``, ``fail`` and ``wait_s`` around each try of a rule.
-``test_tries_become_rare`` in ``tests/links/test_status.py`` plays such a refusal.
+``test_tries_become_rare`` in ``tests/links/test_status.py`` plays the growing waits,
+with refused orders whose tries get no step further.
 """
 
 from __future__ import annotations

@@ -6,8 +6,9 @@ that key at the start of a call is not enough.  A call with orders finds no paus
 waits for another member.  Meanwhile an import begins, and replaces the list ``orders``.
 The call would then add orders that the backup's record of the queue does not know.
 
-So each write of a call has the condition that ``PAUSE`` is unchanged.  The late call
-fails with ``ConditionFailed``, and its orders stay in the shop.
+So each write of a call, except a mirror's fullest batch, has the condition that
+``PAUSE`` is unchanged.  The late call fails with ``ConditionFailed``, and its orders
+stay in the shop.
 
 ``LocalEnd`` calls ``unpaused`` for each call of a rule.  The case is
 ``test_call_in_flight`` in ``tests/links/test_imports.py``.

@@ -2,9 +2,9 @@
 Writes the changes of a mirror at its target, so that a refused key stops no other.
 
 A shop mirrors ``price:``, and is full, because head office has written 30 keys
-``price:junk:N`` of 10 kB.  Head office then writes 300 prices, and deletes the junk.  A
-batch of writes is atomic.  If one refused price failed its whole call, the mirror would
-repeat that call for ever, and never reach the deletes that make room.
+``price:junk:N`` of 10 kB.  Head office then writes many prices, and deletes the junk.
+A batch of writes is atomic.  If one refused price failed its whole call, the mirror
+would repeat that call for ever, unless the deletes that make room fit into it too.
 
 So the target writes what fits, deletes first.  It splits a refused batch into halves,
 down to single keys.  Its answer names each refused key with the room that it needs.

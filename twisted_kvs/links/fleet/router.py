@@ -2,7 +2,7 @@
 Keeps a wrong address of head office from losing a shop, or its orders.
 
 An operator runs ``kvs link set --all --office other.test:8080``, but that is a test
-node with a copy of head office's keys.  A shop that simply moved would send it the
+node that has imported head office's keys.  A shop that simply moved would send it the
 access token and its orders, and would never hear the correction.  Trying the address is
 not enough: with head office's auth file and certificates, the test node would accept
 the shop.
@@ -12,7 +12,7 @@ to the same cluster:
 
 1. Asked without a token, it must answer with the identity that the shop has last heard
    over a trusted way.  The identity names one write of a key, not its value, so no
-   copy or import of the key has it.
+   import of the key has it.  A copy of a node's data directory does have it.
 2. Then it must accept the token.
 
 The shop keeps its old ways until then.  Here the first step fails.  ``other.test`` gets

@@ -3,7 +3,7 @@ Keeps a shop's mirror seconds behind, not minutes, when changes outrun a slow li
 
 A shop follows head office's change feed over 16 kbit/s, which is 2 kB a second.  Head
 office runs ``SET price:1`` with 4 kB every second, and writes each change into the
-stream.  After 90 s the shop would have only the price of second 45.  Each page of the
+stream.  After 90 s the shop would have only the price of second 38.  Each page of the
 feed would still say "live", and jobs for the shop would wait behind the pages.  TCP's
 flow control does not help: the buffers of kernels and proxies take minutes of the line.
 

@@ -9,15 +9,17 @@ So the mirror sends a patch: all items in one span, which is a range of the hash
 their names.  Here that is the stored page with ``f7``, at most 64 fields.
 
 Patches alone are not enough.  After ``RENAME next price:all``, no page says which
-fields are gone, and patching in place would show a mix of two hashes.  A patch is valid
-only while the collection keeps its shape, an id that changes when the collection is
-replaced (``commands/patches.py``).  So a large value arrives in one of three ways:
+fields are gone.  The feed's patches are enough only while the collection keeps its
+shape, an id that changes when the collection is replaced (``commands/patches.py``).  So
+a large value arrives in one of three ways:
 
 - Patches, if the mirror knows the shape.  Spans that wait for a patch are dirty.
 - A comparison of digests, if the target has the collection but the shape is unknown,
-  as after a restart.  It marks the spans that differ as dirty.
-- A copy, if the target lacks the value, most of it differs, or it has no shape, as a
-  list.  The copy is built under a hidden name, part by part, and then renamed.
+  as after a restart or that ``RENAME``.  It marks the spans that differ as dirty.
+  They are patched in place, so readers may see a mix of the old and the new hash.
+- A copy, if the target lacks the value, most of the first compared ranges differ, or
+  it has no shape, as a list.  The copy is built under a hidden name, part by part, and
+  then renamed, so it appears at once.  Without room for it, a collection is patched.
 
 The mirror's record lists the value in ``Progress.large`` until it has arrived.
 ``Mirror`` calls ``take`` for each large value in the feed, and ``step`` between two
@@ -28,8 +30,9 @@ as of the feed's checkpoint.  The exceptions are its dirty spans, the spans that
 comparison has not reached, and the items that the target has refused.  Shapes and spans
 are only in memory.
 
-The cases are ``test_each_kind_of_change`` and ``test_a_replaced_hash_appears_at_once``
-in ``tests/links/test_patches.py``.  See ``docs/reference/links.md#mirrors``.
+The cases are ``test_each_kind_of_change``, ``test_a_hash_replaced_by_a_similar_one``
+and ``test_a_replaced_hash_appears_at_once`` in ``tests/links/test_patches.py``.  See
+``docs/reference/links.md#large-values``.
 """
 
 from __future__ import annotations

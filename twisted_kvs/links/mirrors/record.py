@@ -20,7 +20,7 @@ the record atomically with the keys.  Around the write of ``new``, the record is
 ``since`` is the checkpoint in the shop's feed that head office has reached; the mirror
 goes on from there after a cut.  ``id`` is random, and new for each write.  The late
 request names the ETag from before, so it fails with ``ConditionFailed``, and ``new``
-stays.  The same condition stops a second node that runs the link, as in a partition.
+stays.  If two nodes run the link, the same condition refuses the slower one's write.
 
 ``Mirror`` and ``LargeValues`` write through ``update`` and ``apply``.  At its start and
 after each error, ``Mirror`` calls ``load``, which sees from the ``id`` whether the last

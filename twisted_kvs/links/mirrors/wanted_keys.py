@@ -3,9 +3,9 @@ Remembers the keys that a mirror's target has refused, and copies them when they
 
 A shop with a cap of 200 kB mirrors ``price:``.  Head office writes 30 keys
 ``price:junk:N`` of 10 kB each, and the shop refuses the last ones.  If the mirror
-stopped there, no other price would arrive, nor would the deletes that make room.  If it
-skipped the keys, they would be missing for good: the change feed reports each change
-once.  To send them again every few seconds would cost gigabytes a day.
+stopped there, no other price would arrive.  If it skipped the keys, they would be
+missing until the daily check: the change feed reports each change once.  To send them
+again every few seconds would cost gigabytes a day.
 
 So the mirror goes on with its feed, and remembers only each name and the room that the
 key needs.  Such a key is blocked.  While keys are blocked, ``unblock`` asks the target
