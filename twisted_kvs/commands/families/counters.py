@@ -8,7 +8,8 @@ the other.  To send all increments to one primary is not enough: in a partition 
 side has its own.
 
 So each node has its own remainder modulo ``ID_STEP``, which is 1,000.  For a key in
-``KVS_ID_KEYS``, a node rounds the sum up to the next number with its remainder::
+``KVS_ID_KEYS``, a node rounds the sum up to the next number with its remainder.  Before
+either node has seen the other's increments::
 
     the node with remainder 805    INCR a:id, three times:    805  1805  2805
     the node with remainder 609    INCR a:id, three times:    609  1609  2609

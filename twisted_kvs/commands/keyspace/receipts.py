@@ -20,10 +20,10 @@ before it has deleted the receipt.
 
 Each pop in ``families/pops.py``, and ``XREADGROUP``, calls ``check_may_pop`` when it
 finds an element: only the primary of the whole cluster may pop, or two sites would hand
-out the same job.  It then calls ``keep_receipt``, unless it is a move that does not
-block.  ``steps.py`` writes the result of ``receipts_in`` when the command, transaction
-or script (the step) ends.  ``requests/queues/confirmations.py`` deletes receipts, and
-``requests/queues/redelivery.py`` undoes the pops of the others.
+out the same job.  It then calls ``keep_receipt``, unless it has ``NOACK`` or is a move
+that does not block.  ``steps.py`` writes the result of ``receipts_in`` when the
+command, transaction or script (the step) ends.  ``requests/queues/confirmations.py``
+deletes receipts, and ``requests/queues/redelivery.py`` undoes the pops of the others.
 
 The example is part of ``test_the_node_of_a_worker_dies`` in
 ``tests/resp/test_queues.py``.  All cases: ``docs/internals/protocol/queues.md``.

@@ -8,9 +8,9 @@ would take its disk for stalled.  The commit cannot be split, because ``DEL`` is
 
 So a commit only notes the primary keys (dots) of such rows in the table ``replaced``.
 The rows stay in ``version``, where no query finds them any more.  Later transactions
-erase them, about 2 MiB each.  ``CommitWriter`` removes all rows in this way: for a
-write, eviction, compaction, the merge of a delta, or the flush of a log that an earlier
-process has left.
+erase them, about 2 MiB each.  ``CommitWriter`` removes all long values in this way: for
+a write, eviction, compaction, the merge of a delta, or the flush of a log that an
+earlier process has left.
 
 Invariant: a row whose dot is in ``replaced`` is not stored.  Each query of ``version``
 has the condition ``NOT_REPLACED``, unless such a row cannot change its result.
