@@ -11,17 +11,17 @@ has not reached the replica node 2.  A client of node 2 sends::
 
 So the node keeps the payload for its clients, in ``SessionPast.payload``.  The first
 answer adds the write to it.  The second ``GET`` then finds that the store lacks a write
-of the payload.  Node 2 fetches that write, and answers "new".
+of the payload.  Node 2 fetches that write, and answers "new".  If it cannot get the
+write in time, as in a partition, it still answers "old".
 
-A payload for each connection would not be enough: an application with a pool writes on
-one connection, and reads on another.  So all Redis clients of a node share one payload.
+A payload for each connection would not be enough: an application with a pool may send
+the two reads on different connections.  So all Redis clients of a node share a payload.
 
 The parts in ``session/`` send ``payload`` with each request, and pass the result to
 ``learn_result`` or ``learn_direct``.  ``Door`` calls ``advance`` before it lets a
 ``GET`` read the store without a request.
 
-The example is ``test_session`` in ``tests/resp/test_direct_reads.py``.  For pools, see
-``test_pools`` in ``tests/resp/test_sessions.py``.
+The example is ``test_session`` in ``tests/resp/test_direct_reads.py``.
 ``docs/internals/protocol/requests.md`` says how a read waits for its payload.
 
 Rules: R14, read; R28, lost writes.

@@ -24,8 +24,8 @@ also after a rollback or ``kill -9``.  So peers cannot compact a later state of 
 node and then meet an older write from its journal.
 
 ``requests/early_answers/at_primary.py`` calls ``promise``.  The ``Committer`` owns the
-``EarlyWrites``, and reports each commit and rollback.  In this module, "logged" means
-appended to the journal.
+``EarlyWrites``, and reports each commit and rollback.  In the names of this module,
+"logged" means appended to the journal.
 
 The example is ``test_full_disk`` in ``tests/resp/test_early_answers.py``; see also
 ``test_kill`` and ``test_slow_disk``.  Details:
@@ -62,8 +62,8 @@ from .journal import JournalRecord
 from .sqlite.store import SqliteStorage
 
 VERSIONS_MAX = 2000
-"""Limit for the logged versions of one commit; the queue of pushes holds twice as
-many."""
+"""Limit for the versions of one commit in the journal; the queue of pushes holds twice
+as many."""
 JOURNAL_BYTES_MAX, JOURNAL_AGE_MAX_S = 4 * MIB, 30.0
 """The journal is erased when no early answer is pending, which may never happen under
 steady load.  So at this size or age, the answers wait for one commit."""
@@ -82,7 +82,7 @@ class _Uncommitted:
 
 @define(eq=False, repr=False, slots=False)
 class EarlyWrites:
-    """Logs the writes that are answered early, and starts their commit in time."""
+    """Puts early writes into the journal, and starts their commit in time."""
 
     _log = Logger()
 
@@ -104,7 +104,7 @@ class EarlyWrites:
         self._delay_s = self.window_s / 2
         self._has_room, self._has_failed = True, False
         self._timer: IDelayedCall | None = None
-        """Starts the commit of the writes that were logged last."""
+        """Starts the commit of the latest writes in the journal."""
         self.pending: deque[_Uncommitted] = deque()
         """The commits that early answers depend on; empty if all are durable."""
         self.logged_vv: WireVector = {}
@@ -180,7 +180,7 @@ class EarlyWrites:
 
     @property
     def will_commit(self) -> bool:
-        """Whether the commit of the writes that were logged last is scheduled."""
+        """Whether the commit of the latest writes in the journal is scheduled."""
         return self._timer is not None
 
     def _commit_now(self) -> None:
@@ -206,7 +206,7 @@ class EarlyWrites:
         return True
 
     def rolled_back(self) -> None:
-        """Apply the logged writes again, after a failed commit."""
+        """Apply the journal's writes again from memory, after a failed commit."""
         self._cancel_timer()
         self._replay([version for one in self.pending for version in one.versions])
 
