@@ -16,7 +16,7 @@ that has begun runs to its end.
 Invariant: once the budget of a turn is spent, no piece of work begins until the reactor
 has polled its sockets.  Work that has to wait begins in the order of its arrival.
 
-Each node has one budget, ``Runtime.turn``.  Code that runs commands, such as
+A node's budget for commands is ``Runtime.turn``.  Code that runs commands, such as
 ``RedisConnection``, ``WriteExecutor`` and ``LocalQueries``, asks it before each piece
 of work: by ``wait_for_time``, or by ``has_time`` and ``enqueue``.
 

@@ -21,8 +21,8 @@ one, as ``x`` does.  All others get the first, as Bob's does, and both values of
 stay as siblings.  One limit remains: a write of the second actor also comes after the
 missing writes that earlier clients have named.
 
-``Replica.put_together`` and the replica's other writes call ``Writers.begin`` to choose
-the actor, and ``Writer.mint`` to create each version.
+For a client's writes, ``Replica.put_together`` calls ``Writers.begin`` to choose the
+actor, and ``Writer.mint`` to create each version.
 
 The case is ``test_what_one_client_names_counts_for_its_own_writes_only`` in
 ``tests/core/replica/test_replica.py``.  See ``docs/internals/protocol/replication.md``.
