@@ -14,8 +14,10 @@ the single seals.  It only removes the versions that they replace.  One row is l
 instead of 16, and a concurrent write of ``k00`` stays, as beside any seal.
 
 The list of keys is not enough.  After the removal, nothing under ``k00`` shows that the
-key was deleted.  So a replica must also raise its floor over the removed versions.  The
-floor is the vector of the history that it has forgotten, and it may cover only writes
+key was deleted.  A reader's causal payload would not name the delete, and a node that
+has missed it would show that reader the old value, not marked stale.  So a replica must
+also raise its floor over the removed versions.  The floor is the vector of the history
+that it has forgotten, and each read adds it to the payload.  It may cover only writes
 that the replica has had.  A ``BulkSeal`` therefore carries the floor of its writer.  A
 node that has missed the 16 deletes refuses the push, and catches up by a full join
 (``fence.py``).

@@ -7,7 +7,7 @@ that setting stays while the cluster grows::
 
     node A starts with VIEW=A; B joins; PUT k0 v
     A loses its disk, and restarts with VIEW=A and KVS_JOIN=B, while B is out of reach
-    GET k0    at A: as a new cluster of one, it would answer 404, not marked stale
+    a new client: GET k0 at A; a new cluster of one would answer 404, not marked stale
 
 So a node without a stored view asks its seeds first, even if ``VIEW`` names it.  Until
 one adds it, it refuses clients and logs why.  When B answers, A joins and gets ``k0``.
