@@ -32,8 +32,18 @@ jobs:
           apt-get install -q -y bzip2 ca-certificates curl docker.io git
       - name: Start Docker
         run: |
+          # The runner has mounted the socket of the host's engine here.
+          umount /var/run/docker.sock
+          rm /var/run/docker.sock
+          # A cgroup passes its controllers on only if it has no processes of its own.
+          mkdir /sys/fs/cgroup/job
+          xargs -rn1 </sys/fs/cgroup/cgroup.procs >/sys/fs/cgroup/job/cgroup.procs || true
+          sed 's/[a-z_]\+/+&/g' /sys/fs/cgroup/cgroup.controllers >/sys/fs/cgroup/cgroup.subtree_control
           setsid dockerd >/var/log/dockerd.log 2>&1 &
-          timeout 60 sh -c 'until docker version >/dev/null 2>&1; do sleep 1; done'
+          if ! timeout 60 sh -c 'until docker version >/dev/null 2>&1; do sleep 1; done'; then
+            cat /var/log/dockerd.log
+            exit 1
+          fi
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
