@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import ast
 import re
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from configparser import ConfigParser
 from pathlib import Path
 
@@ -12,10 +13,19 @@ from packaging.utils import canonicalize_name
 from twisted.trial.unittest import SynchronousTestCase
 
 PROJECT = Path(__file__).parent.parent
-IMPORT = re.compile(r"(?m)^ *(?:from (\w+)[\w.]* import |import (\w+)[\w.]*(?:$| as ))")
-OUR_PACKAGES = {"bench", "tests", "twisted_kvs"}
+OUR_PACKAGES = {"bench", "line", "tests", "twisted_kvs"}
+"""``line`` is a module of the example with shops."""
 DISTRIBUTIONS = {"OpenSSL": "pyOpenSSL", "yaml": "PyYAML", "zope": "zope.interface"}
 """The libraries whose modules have another name."""
+
+
+def imports(source: str) -> Iterator[str]:
+    """Yield the top-level package of each absolute import."""
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.Import):
+            yield from (alias.name.partition(".")[0] for alias in node.names)
+        elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
+            yield node.module.partition(".")[0]
 
 
 def undeclared(paths: Iterable[Path], *extras: str) -> set[str]:
@@ -27,9 +37,7 @@ def undeclared(paths: Iterable[Path], *extras: str) -> set[str]:
     declared = set(
         map(canonicalize_name, re.findall(r"(?m)^[\w.-]+", "\n".join(lists)))
     )
-    imported = {
-        "".join(found) for path in paths for found in IMPORT.findall(path.read_text())
-    }
+    imported = {name for path in paths for name in imports(path.read_text("utf-8"))}
     return {
         name
         for name in imported - sys.stdlib_module_names - OUR_PACKAGES
@@ -50,8 +58,11 @@ class DependencyTests(SynchronousTestCase):
 
     def test_the_tools_need_only_the_extras(self) -> None:
         """The applications in tests/apps have their own list and venv."""
-        paths = modules_in(".ci", "bench", "docs", "tests") - modules_in("tests/apps")
+        paths = modules_in(".ci", "bench", "deploy", "docs", "examples", "tests")
+        paths = paths - modules_in("tests/apps") | {PROJECT / "noxfile.py"}
         self.assertEqual(undeclared(paths, "test", "dev", "docs", "deploy"), set())
 
     def test_an_undeclared_library_is_found(self) -> None:
         self.assertEqual(undeclared([Path(__file__)]), {"packaging"})
+        source = "import a.b, c  # Why.\nfrom d.e import f\nfrom .g import h"
+        self.assertEqual(list(imports(source)), ["a", "c", "d"])

@@ -16,21 +16,26 @@ from .pages import PROJECT, anchors
 from .sources import ROOTS
 
 PACKAGE = PROJECT / "twisted_kvs"
-PATH = re.compile(r"``((?:\w[\w./-]*)?\w(?:\.py|\.md|/))(?:#([\w-]+))?``")
+FIRST_TEST = PROJECT / "tests/simulation/test_convergence.py"
+"""The README sends readers there."""
+PATH = re.compile(
+    r"``((?:\w[\w./-]*)?\w(?:\.(?:py|md|sh|lua)|/))(?:#([\w-]+))?(?:``|::)"
+)
 """A file or folder, and perhaps a heading.  It may leave out the first folders."""
 DOTTED = re.compile(r"``((?:tests|twisted_kvs)(?:\.\w+)+)``")
-TEST = re.compile(r"``(?:\w+Tests\.)?(test_\w+)``|``(\w+Tests)[`.]")
+TEST = re.compile(r"(?:``|::)(?:([A-Z]\w+)\.)?(test_\w+|\w+Tests)(?:\(\))?``")
+"""A test or a class of tests; a test may have its class in front."""
 
 
 @lru_cache(maxsize=1)
 def project_paths() -> tuple[str, ...]:
-    """Return the paths of all modules and pages, each with a slash in front."""
+    """Return the paths of all modules, scripts and pages, with a leading slash."""
     folders = (*ROOTS, "deploy", "docs", "twisted")
     paths = [path for folder in folders for path in (PROJECT / folder).rglob("*")]
     return tuple(
         f"/{path.relative_to(PROJECT)}"
         for path in [*paths, *PROJECT.iterdir()]
-        if path.suffix in (".py", ".md", ".html")
+        if path.suffix in (".py", ".md", ".html", ".lua", ".sh")
     )
 
 
@@ -77,12 +82,11 @@ def missing_names(docstring: str) -> Iterator[str]:
             yield name
         else:
             named.append(path)
-    if tests := [test or case for test, case in TEST.findall(docstring)]:
+    for case, test in TEST.findall(docstring):
         modules = [path for path in named if path.name.startswith("test_")]
         modules = modules or [p for p in find_paths("tests/") if p.suffix == ".py"]
-        for test in tests:
-            if not any(test in defined_in(path) for path in modules):
-                yield test
+        if not any(defined_in(path) >= {case or test, test} for path in modules):
+            yield f"{case}.{test}" if case else test
 
 
 def docstrings(path: Path) -> Iterator[str]:
@@ -99,7 +103,7 @@ class DocstringTests(SynchronousTestCase):
     def test_each_named_test_module_and_page_exists(self) -> None:
         missing = [
             f"{path.relative_to(PROJECT)}: {name}"
-            for path in sorted(PACKAGE.rglob("*.py"))
+            for path in [*sorted(PACKAGE.rglob("*.py")), FIRST_TEST]
             for docstring in docstrings(path)
             for name in missing_names(docstring)
         ]
@@ -115,7 +119,7 @@ class DocstringTests(SynchronousTestCase):
         for wrong in (
             *("ore/versions.py", "ore/", "old/concepts.md", "concepts.md#the-king"),
             *("twisted_kvs.tap.nothing", "tests.nothing", "test_of_no_module"),
-            "NoSuchTests",
+            *("NoSuchTests", f"NoSuchTests.{here}", "deploy/nothing.sh"),
         ):
             self.assertEqual(list(missing_names(f"``{wrong}``")), [wrong])
         elsewhere = f"``{here}`` in ``tests/test_timer.py``"
