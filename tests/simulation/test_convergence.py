@@ -14,8 +14,8 @@ thinks of, so the other tests generate *histories*: lists of operations, such as
 
     ("write", 0, 1, 0)    client 0 writes at node 1, to key 0
     ("ask", 2, 1)         node 2 asks node 1 for the writes that it lacks
-    ("crash", 1, 0)       node 1 is killed, and starts again with its disk
-    ("deliver", 0, 1)     the old answer of node 1 arrives, and will arrive again
+    ("crash", 1, 0)       node 1 is killed, and restarts; 0: it keeps its disk
+    ("deliver", 0, 1)     message 0, the old answer, arrives; 1: it will arrive again
 
 ``ReplicaWorld`` (``replicas.py``) plays a history on the real code of replicas, with a
 disk and a network that do only what the history says.  An oracle sees every write, and
@@ -84,7 +84,8 @@ class WinnerTests(SynchronousTestCase):
         """The clocks are coarse, so the first two steps have the same time."""
         self.world.step(("write", BOB, B, KEY))
         self.world.step(("write", ANN, A, KEY))
-        self.assertEqual(len({one.ts for one in self.world.oracle.writes.values()}), 1)
+        timestamps = {write.ts for write in self.world.oracle.writes.values()}
+        self.assertEqual(len(timestamps), 1)
         self.assert_winner(B)
 
 
@@ -106,7 +107,8 @@ class FaultTests(HistoryCase):
 
     ``assert_converges`` runs 180 histories.  Each may have the operations of the first
     argument, and a random part of the others; ``histories.py`` describes them.
-    ``assert_happened`` then checks that the faults did occur, and about how often.
+    ``assert_happened`` then checks that the faults did occur.  It gets about the usual
+    count of each event, and demands a fifth of that.
     """
 
     shapes = (

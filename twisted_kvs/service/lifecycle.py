@@ -5,22 +5,24 @@ Starts and stops the parts of a node in order, and runs the gossip loop.
 ports, the node, and ``GossipService``, whose ``LoopingCall`` starts a round of gossip
 twice a second.
 
-The stop is the harder half.  A client sends ``SET k 1`` to the primary and gets ``OK``.
-Then an operator restarts that node.  If it ended at once, the next primary might lack
-the write, and answer ``GET k`` with the old value.  Twisted's ``MultiService`` does not
-prevent that, because it stops all its parts without waiting for one before the next.
-So on SIGTERM, ``KVSService`` does this:
+The stop is the harder half.  One replica, the primary, runs the commands of all Redis
+clients.  A client writes a key with ``SET k 1``, and then an operator restarts the
+primary.  If it ended at once, the next primary might lack the write, and answer ``GET
+k`` with the old value.  Twisted's ``MultiService`` does not prevent that, because it
+stops all its parts without waiting for one before the next.  So on SIGTERM,
+``KVSService`` does this:
 
 1. It drains: the node reports that it is not ready, but still answers, so that load
    balancers can send clients elsewhere.
 2. It hands over: a primary waits until the next primary has all its writes.
 3. It closes the ports, and answers the requests that it has accepted.
-4. It confirms the pops whose replies it has sent.  Otherwise the next primary would put
-   these elements back into their lists, and jobs would run twice.
+4. It confirms its pops.  A pop takes a job from a queue, and the primary puts that job
+   back unless it hears that a client has got it.  The job would then run twice.
 5. It stops gossip and the node, and closes the store.
 
-Clients would suffer if steps 2 to 4 were cut short, so their waits end only with the
-work, or with a second signal.  All the rest takes at most ``STOP_S`` after the drain.
+Clients would suffer if steps 2 to 4 were cut short, so ``KVSService`` sets no limit for
+their waits.  Each ends when its work is done or given up, or at a second signal.  All
+the rest takes at most ``STOP_S`` after the drain.
 
 Invariants:
 
@@ -75,8 +77,10 @@ interpreter needs the rest of 5 s to exit."""
 LOG_WAIT_AFTER_S = 2.0
 """A stopping node logs what it waits for after this time."""
 ANSWER_S = 1.0
-"""The time within which a request in progress is answered; a shutdown keeps the
-connections open for at least this long."""
+"""
+The time within which a request in progress is answered.  A stop gives each busy
+connection at least this long.
+"""
 assert DRAIN_DEFAULT_S + STOP_S < 4.5, "a usual stop ends within 5 s"
 HURRIED = "second signal to stop: the node waits no longer"
 
@@ -387,11 +391,15 @@ class KVSService(MultiService):
         # used.  A part with a goal has no time limit until a second signal; the log
         # names the goal, so that the operator knows why the node stays.
         stops: tuple[tuple[str, Callable[[], object], float, str], ...] = (
+            # Step 2.
             ("handover", parts.node.hand_over, 0.5, "the next primary has its writes"),
+            # Step 3.
             ("port", parts.port.stopService, 0.2, ""),
             ("turns", parts.turns.stopService, 0, ""),
             ("connections", parts.close_connections, 1.1, "clients have their replies"),
+            # Step 4.
             ("pops", parts.node.confirm_pops, 0.1, "its last pops are confirmed"),
+            # Step 5.
             ("gossip", parts.gossip.stopService, 0, ""),
             ("node", parts.node.stopService, 1.0, ""),
             ("transport", parts.close_transport, 0.2, ""),

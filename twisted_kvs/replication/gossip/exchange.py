@@ -1,10 +1,10 @@
 """
 Gossip: one exchange, after which two nodes have each other's writes.
 
-A replica pushes each new write to the others once.  If the network is cut at that
-moment, they miss it, and without gossip they would differ forever.  To repeat the push
-until it arrives would not be enough: its sender may die after only one peer has it.  So
-nodes regularly compare what they have, whoever wrote it.
+A replica sends each new write to the others once.  If the network is cut at that
+moment, they miss it, and without gossip they would differ forever.  To repeat the
+message until it arrives would not be enough: its sender may die after only one peer has
+it.  So nodes regularly compare what they have, whoever wrote it.
 
 A version vector says how many writes a node has from each writer.  Suppose that A and B
 have each taken two writes during a partition::
@@ -21,8 +21,8 @@ have each taken two writes during a partition::
 
 Step 3 is the push, and step 4 the pull.  The writes that one node lacks are called a
 delta.  The hash is called the digest, and also covers the view, the list of members.
-If the digests are equal, the exchange ends with step 2, and B sends no vector.  So an
-idle cluster sends two small messages, however many keys it has.
+If the digests are equal, the exchange ends with step 2, and B sends no vector.  So in
+an idle cluster an exchange is two small messages, however many keys there are.
 
 Twice a second, ``rounds.py`` picks a random peer, and ``running.py`` calls
 ``Gossip.exchange_with``.  If a message is lost, a later round repairs the same gap.
