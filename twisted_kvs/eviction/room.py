@@ -3,9 +3,9 @@ Keeps mirrors from filling a cluster: they leave a tenth of the cap free.
 
 A mirror copies the keys under a prefix from one cluster to another, over the link
 between a shop and its head office.  No policy evicts the copies, and no client may
-delete them.  Say that a shop has a cap of 100,000 bytes, and head office sends it ever
-more prices.  Without a limit, the shop evicts all its own keys, and then refuses every
-sale.
+delete them.  Say that a shop has a cap of 100,000 bytes and the policy ``allkeys-lru``,
+and head office sends it ever more prices.  Without a limit, the shop evicts all its own
+keys, and then refuses every sale.
 
 A limit on the size of all data would not do: a cache is always at its cap, and would
 take no price.  So the limit applies to the kept data, which the policy cannot evict
