@@ -184,6 +184,22 @@ class FullDiskTests(SpeculationCase):
         self.cluster.advance(3)
         self.assertEqual(self.lines[3].ask("GET", "n"), b"1")
 
+    def test_the_only_copy_is_cut_off(self) -> None:
+        """Only node 2 has the increment, and node 1 does not run it again."""
+        injector = self.simulation.injector
+        self.hold_back()
+        self.lines[3].send("INCR", "n")
+        self.cluster.advance(0.02, until=lambda: bool(self.pushes))
+        self.deliver(self.pushes[0], 2)
+        injector.cut_off(2)
+        stored = [bool(self.node(at).replica.antichains.durable("n")) for at in (1, 2)]
+        self.assertEqual(stored, [False, True])
+        reply = self.lines[3].answer(limit_s=10)
+        injector.heal()
+        self.cluster.advance(5)
+        self.assertEqual(self.everywhere("GET", "n"), [b"1"] * 4)
+        self.assert_refused(reply, "UNKNOWN")
+
     def test_no_answer_holds_up_no_plain_write(self) -> None:
         """A plain write that follows the failed commit is stored within its second."""
         self.hold_back()

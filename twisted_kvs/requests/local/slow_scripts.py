@@ -1,8 +1,8 @@
 """
 Refuses a call of a script while an equal call has run for 5 s.
 
-``eval(script, 0, "runs")`` of redis-py takes 9 s here.  After 5 s without a reply, the
-library sends the call again, and goes on doing so: ``runs`` would be incremented seven
+``eval(script, 1, "runs")`` of redis-py takes 9 s here.  After 5 s without a reply, the
+library sends the call again, and goes on doing so: ``runs`` would be incremented many
 times.  Redis answers ``BUSY`` to every command once a script has run for 5 s, and
 redis-py then gives up.  A node gives that answer only to equal calls: those with the
 same script or function, database, keys and arguments.  It does not guess which of them

@@ -6,7 +6,7 @@ clients send in one turn (iteration) of the event loop are collected, and become
 request.  These clients do not wait for each other, so any order is right.
 
 But a request of SETs succeeds or fails as a whole.  Say that the store is over its
-``maxmemory``, and two clients send in the same turn::
+``maxmemory``, and that the SETs of two clients share a request::
 
     SET new <1,000 bytes>    needs room, and must get OOM
     SET b <4,400 bytes>      replaces 4,500 bytes, and must get OK
