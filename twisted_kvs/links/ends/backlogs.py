@@ -3,8 +3,8 @@ Counts the changed keys that wait for a mirror, also while its line is cut.
 
 A shop mirrors ``sale:`` to head office, and is cut off.  It writes ``sale:a`` and
 ``sale:b`` twice each, and deletes ``sale:gone``.  Its link reads no change feed
-meanwhile, so the status would say that nothing waits.  A count of the writes would say
-five, although only three keys will travel.
+meanwhile, so the status could not say how many keys wait.  A count of the writes would
+say five, although only three keys will travel.
 
 So the source scans its change feed, without values, from the checkpoint that the target
 has reached.  The scan remembers the names that it has seen, here three, and later goes

@@ -10,7 +10,7 @@ moved the feed's checkpoint, which is part of the page::
     next node     {"changes": [price:1 ...], "checkpoint": "B", ...}
 
 If pieces were slices of the whole answer, those of two nodes would belong to different
-texts, and the shop would start again after each cut.  So only the longest field travels
+texts, and the shop would start again at each node.  So only the longest field travels
 in pieces, here ``changes``.  We call it the bulk, and name it by its digest.  The other
 fields come whole with the last piece.  Both nodes have the same bulk, so the page takes
 six pieces, and none is sent twice.

@@ -3,8 +3,8 @@ Gets a value of any size across a slow network line that is often cut.
 
 A shop has 16 kbit/s, and its line is cut every half minute.  It runs ``SET sale:1``
 with a photo of 150 kB, which its link must bring to head office.  As one request the
-photo needs 75 s, so it would never arrive, and orders would wait behind each try.  A
-small fixed size for all requests would cost a fast line a round trip for every few kB.
+photo needs 75 s, so it would never arrive.  A small fixed size for all requests would
+cost a fast line a round trip for every few kB.
 
 So the line measures its window: the bytes that it carries in about 2.5 s
 (``throughput.py``).  Nothing longer travels at once:
@@ -14,8 +14,7 @@ So the line measures its window: the bytes that it carries in about 2.5 s
 - A long answer is downloaded in pieces (``downloads.py``).
 - A stream of changes ends before it runs ahead of the shop (``paced_feeds.py``).
 
-A cut then costs only the piece that is under way.  The photo arrives after a few cuts,
-and an order can pass between two pieces.
+A cut then costs only the piece that is under way.  The photo arrives after a few cuts.
 
 Because pieces survive an outage, a call may run hours after it was made.  That is safe:
 each write names the progress record that it expects at its target, and fails if the

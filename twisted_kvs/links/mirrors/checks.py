@@ -4,12 +4,13 @@ Finds the keys of a mirror that something other than the link has changed.
 A mirror copies the keys with a prefix from a source to a target, by following the
 source's change feed.  With ``--push sale:``::
 
-    head office   makes a backup, which has shop7:sale:a
+    head office   exports only the prefix shop7:, which has shop7:sale:a
     shop          DEL sale:a; the link deletes it at head office
-    head office   imports the backup, which writes shop7:sale:a again
+    head office   imports that file, which writes shop7:sale:a again
 
 The shop's feed has nothing to report, so the cancelled sale would stay for ever, while
-the link says "live".  To copy all keys from time to time would fill a slow line.
+the link says "live".  (A whole backup needs no check here: it also restores the
+mirror's record.)  To copy all keys from time to time would fill a slow line.
 
 So a mirror has anti-entropy, as replicas have.  The source divides its keys into ranges
 of 64, with one digest for each, and the target computes the same digests.  Only for a
@@ -24,8 +25,8 @@ its feed, so a change in flight costs a needless copy, and nothing else.
 one, as after an import.  It calls ``step`` between two pages of the feed.
 ``ends/digests.py`` answers the calls; this module does no I/O.
 
-The case is ``test_keep_with_a_deleted_sale`` in
-``tests/links/test_harsh_histories.py``.  See ``docs/reference/links.md#checks``.
+``test_each_kind_of_difference`` in ``tests/links/test_checks.py`` writes such keys
+directly, without an import.  See ``docs/reference/links.md#checks``.
 """
 
 from __future__ import annotations

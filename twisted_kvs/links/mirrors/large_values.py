@@ -8,10 +8,10 @@ for small keys, all fields would cross a slow line again, and delay all other ke
 So the mirror sends a patch: all items in one span, which is a range of the hashes of
 their names.  Here that is the stored page with ``f7``, at most 64 fields.
 
-Patches alone are not enough.  After ``RENAME next price:all``, no page says which
-fields are gone.  The feed's patches are enough only while the collection keeps its
-shape, an id that changes when the collection is replaced (``commands/patches.py``).  So
-a large value arrives in one of three ways:
+Patches alone are not enough.  ``RENAME next price:all`` writes all pages, so all fields
+would travel, even if only two differ.  The feed's patches are enough only while the
+collection keeps its shape, an id that changes when the collection is replaced
+(``commands/patches.py``).  So a large value arrives in one of three ways:
 
 - Patches, if the mirror knows the shape.  Spans that wait for a patch are dirty.
 - A comparison of digests, if the target has the collection but the shape is unknown,
