@@ -7,9 +7,9 @@ twice a second.
 
 The stop is the harder half.  One replica, the primary, runs the commands of all Redis
 clients.  A client writes a key with ``SET k 1``, and then an operator restarts the
-primary.  If it ended at once, the next primary might lack the write, and answer ``GET
-k`` with the old value.  Twisted's ``MultiService`` does not prevent that, because it
-stops all its parts without waiting for one before the next.  So on SIGTERM,
+primary.  If it ended at once, the next primary might lack the write, and answer
+``GET k`` with the old value.  Twisted's ``MultiService`` does not prevent that, because
+it stops all its parts without waiting for one before the next.  So on SIGTERM,
 ``KVSService`` does this:
 
 1. It drains: the node reports that it is not ready, but still answers, so that load
