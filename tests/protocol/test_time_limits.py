@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Container
 from itertools import count
+from typing import Any
 
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.task import deferLater
@@ -184,6 +185,26 @@ class FollowUpTests(FailoverCase):
         self.send_pipeline(self.lines[1])
         self.cluster.advance(1)
         self.assertEqual(self.lines[1].received(), ["OK"] * 4)
+
+    def test_whole_wait_for_a_primary(self) -> None:
+        """A long step runs at the primary if that serves again within 0.6 s."""
+        forwarded, clock = (
+            self.node(0).requests.from_peers.forwarded,
+            self.cluster.clock,
+        )
+        answer, statuses = forwarded.answer, iter([Unanswered.status])
+        serves_at = clock.seconds() + 0.55
+
+        async def refuse_at_first(*args: Any) -> object:
+            if clock.seconds() < serves_at:
+                return Refused(next(statuses, 421), "not serving")
+            return await answer(*args)
+
+        self.patch(forwarded, "answer", refuse_at_first)
+        self.hold_pushes(1)
+        self.patch(meter, "SHORT_US_MAX", 1)
+        self.assertEqual(self.lines[3].ask("MSET", "k", "v"), "OK")
+        self.assertEqual(self.lines[0].ask("GET", "k"), b"v")
 
     def test_new_connection(self) -> None:
         """The pull before the first step of a connection is not repeated."""

@@ -21,6 +21,13 @@ MUTATIONS = (
     ),
     Mutation(
         "R58",
+        "follow-up requests get nothing of the rest of the wait for a primary",
+        "read_try_s if route.unanswered_tries else",
+        "read_try_s if request.options.attempt.tried else",
+        "tests.protocol.test_time_limits.FollowUpTests.test_whole_wait_for_a_primary",
+    ),
+    Mutation(
+        "R58",
         "a new wait for a primary replaces the last one",
         "while waits and waits[0][1] < now - self.runtime.settings.request_s:",
         "while waits:",
