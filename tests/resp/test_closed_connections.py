@@ -8,6 +8,8 @@ from twisted.internet.defer import ensureDeferred
 
 from tests.selection import slow
 from twisted_kvs.limits.deliveries import RESET_S
+from twisted_kvs.limits.port import SUSPENDED_S
+from twisted_kvs.resp.connection.connection import CLOSING
 from twisted_kvs.simulation.world.redis_client import (
     SimulatedRedisClient,
     encode_command,
@@ -15,6 +17,7 @@ from twisted_kvs.simulation.world.redis_client import (
 
 from .connections import INCR, SLOW, side_of
 from .long_steps import SCRIPTS, LongStepCase, outcome, send_together
+from .order_case import OrderCase
 from .redis_case import OneNodeCase
 
 SLEEP = encode_command("EVAL", SCRIPTS["SLEEP"], 0, 3)
@@ -154,3 +157,19 @@ class SuspensionTests(OneNodeCase):
         self.simulation.injector.pause(0, 10_000)
         self.cluster.advance(12)
         self.assertEqual(self.ask("INCR", "n"), 3)
+
+
+class SuspendedReplicaTests(OrderCase):
+    """A node of a cluster is suspended, so its clients may have written elsewhere."""
+
+    def test_lone_set_finds_the_suspension(self) -> None:
+        """Its connection stays closed, so the SET neither runs nor gets a reply."""
+        line = self.lines[1]
+        self.assertEqual(line.ask("SET", "k", "old"), "OK")
+        # The input arrives before the port's timer has noticed the suspension.
+        self.port_of(1)._swept_at -= 2 * SUSPENDED_S
+        line.send("SET", "k", "new")
+        self.cluster.advance(1)
+        self.assertEqual(line.received(), [])
+        self.assertIs(side_of(line).phase, CLOSING)
+        self.assertEqual(self.lines[0].ask("GET", "k"), b"old")

@@ -57,8 +57,8 @@ MUTATIONS = (
     Mutation(
         "R55",
         "a pipeline goes on after its command has found a loss",
-        "CLOSING if self.phase is CLOSING else RUNNING",
-        "RUNNING",
+        "self._enter(RUNNING)\n        self._began",
+        "self.phase = RUNNING\n        self._began",
         "tests.resp.test_early_answers.FaultTests"
         ".test_pipeline_that_finds_the_loss_at_once",
     ),

@@ -50,6 +50,14 @@ MUTATIONS = (
         "tests.resp.test_closed_connections.SlowCommandTests.test_rest_of_the_pipeline",
     ),
     Mutation(
+        "R60",
+        "a lone command reopens the connection that it has closed",
+        "self._enter(RUNNING)\n        self._took_shortcut",
+        "self.phase = RUNNING\n        self._took_shortcut",
+        "tests.resp.test_closed_connections.SuspendedReplicaTests"
+        ".test_lone_set_finds_the_suspension",
+    ),
+    Mutation(
         "R52",
         "a staged batch waits for the next round of gossip",
         "ensureDeferred(self._announce(name))",
