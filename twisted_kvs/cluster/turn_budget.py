@@ -53,7 +53,8 @@ class TurnBudget:
         """The reactor's hook to call a function after its next poll, if it has one.  It
         saves a timer in each turn; see ``service/reactor_patches.py``."""
         self._began_at: float | None = None
-        """When the first work of this turn began; None if the budget is unused."""
+        """When the first work of this turn began; None if the budget is unused.  While
+        it is set, a call of ``_polled``, ``_end_turn`` or ``_resume`` is pending."""
         self._queue: deque[Callable[[], object]] = deque()
         self._enqueued_on_hold: list[Callable[[], object]] | None = None
         """The work that was enqueued since ``hold``; None if work may begin."""
@@ -144,11 +145,16 @@ class TurnBudget:
             self._began_at = None
 
     def _end_turn(self) -> None:
+        """
+        Renew the budget at once if it is not spent and no work waits.  Otherwise record
+        any lag, and let ``_resume`` renew it after the reactor's next poll.
+        """
         assert self._began_at is not None
         took_s = self._now() - self._began_at
         if took_s <= TURN_BUDGET_S and not self._queue:
             self._began_at = None
             return
+        # A much shorter turn does not prolong the recorded peak, so that it can expire.
         if took_s > max(TURN_BUDGET_S, self.lag_s / 2):
             self._lag_s = max(took_s, self.lag_s)
             self._lag_until = self._now() + LAG_WINDOW_S

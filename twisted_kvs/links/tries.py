@@ -57,8 +57,10 @@ class Tries:
     transfer: Transfer
     error: KVSError | None = None
     hold: Hold | None = None
+    """Set while the rule is held: an end has lost writes, so the rule waits for an
+    operator.  It counts the keys or elements that going on would delete or repeat."""
     assess_at: float = 0.0
-    """When a held rule may count again what going on would delete or repeat."""
+    """The earliest time at which ``Link`` counts them again."""
 
     def __post_init__(self) -> None:
         self._failures, self._failing_since = 0, 0.0
@@ -70,7 +72,13 @@ class Tries:
         self._running_since = now
 
     def settle(self, now: float) -> None:
-        """Forget the error and the hold if the transfer has got past them."""
+        """
+        Forget the error and the hold if the transfer has got past them.
+
+        Any progress ends a hold, and an error such as an outage.  A refusal ends only
+        if the rule has also caught up (``busy_since`` is None), or has run for
+        ``SETTLE_S``.
+        """
         transfer, since = self.transfer, self._running_since
         if since is None or transfer.progress_count == self._progress_count:
             return

@@ -87,6 +87,10 @@ def forget_stable(
     """
     Drop the stable pasts and seals among the siblings of one key.
 
+    A pass of compaction does not visit every key, so a past also marks a key as
+    unfinished.  The pasts stay in two cases: an empty CRDT has no other such mark, or a
+    sibling is an eviction, the tombstone by which a full cache drops a value.
+
     :returns: the siblings that are left, ``siblings`` itself if nothing changes; and
         the vector that the floor must cover from now on.
     """

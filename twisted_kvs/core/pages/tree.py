@@ -22,8 +22,8 @@ and may hold a root page that covers all names; see ``crdt/heads.py``.  The join
 in all of these.  A leaf is a path below which there is no page.
 
 Commands read through ``PagedItems``, a subclass of ``PageTree``.  ``page_of`` finds one
-name, and ``leaves`` walks the collection.  The summarizer and the row sweeper use a
-``PageTree`` in the background.
+name, and ``leaves`` walks the collection.  The summarizer, the row sweeper and
+``requests/status/conflicts.py`` use a plain ``PageTree``.
 
 The case is ``test_a_member_is_away`` in ``tests/protocol/test_pages.py``.  All cases:
 ``docs/internals/protocol/pages.md``.
@@ -190,6 +190,11 @@ class PageTree:
         """
         Yield the leaves in order, each with a page that shows its items.  They span all
         names from where ``first`` begins to the end of ``under``.
+
+        The walk is depth first, and carries the pages above a path down to it.  A path
+        is a leaf unless ``next_path``, the next one with a page, lies below it.  If it
+        does, ``quarters`` divides the pages among the four longer paths.  After the
+        subtree of ``first``, the walk goes on with the adjacent one (``following``).
         """
         paths = self.paths(first, under)
         next_path = next(paths, None)

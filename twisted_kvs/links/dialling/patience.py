@@ -61,7 +61,7 @@ class Patience:
 
         :param own: the bytes that this connection has moved since the last call.
         :param others: the same for all other connections to head office.
-        :param uploads: how many requests now share the line.
+        :param uploads: how many requests with an upload now share the line.
         """
         if own:
             self._moved_at, self._queued_s = now, 0.0
@@ -69,6 +69,7 @@ class Patience:
             self._queued_s += others / SHOP_BYTES_PER_S_MIN
             # A burst on a fast line explains no later silence.
             self._queued_s = min(self._queued_s, now - self._moved_at, QUEUED_S_MAX)
+        # Use the peak: an upload that has ended has still delayed this one.
         self._uploads_max = max(self._uploads_max, uploads)
         upload_s = self.upload_bytes * self._uploads_max / SHOP_BYTES_PER_S_MIN
         quiet_since = max(self._moved_at + self._queued_s, self.began + upload_s)

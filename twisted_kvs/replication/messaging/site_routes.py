@@ -209,6 +209,11 @@ class IdleRemotePeers:
         """
         List the members to gossip with so that two idle sites hear of each other.
 
+        After too long a silence, these are all ``peers``.  Otherwise a replica lists
+        those whose connection is due for a refresh.  A gateway, the first member of its
+        site in view order, adds its own neighbours, to pass on the signs of life.  The
+        earlier of the two gateways also calls the other when a heartbeat is due.
+
         :param peers: the idle members of the other site, in view order.
         """
         members, now = self._members, self._runtime.now()

@@ -150,7 +150,7 @@ def _describe(
         return KeyChange(dot, new.key)
     old_value = None if old is None or old.is_over(wall_us) else old
     lapsed = old.expires if old and not old_value and not old.is_over(0) else 0
-    if new.is_over(0):
+    if new.is_over(0):  # A tombstone or an emptied CRDT, whatever the time.
         if old_value and is_eviction(old_value, new, wall_us):
             return KeyChange(dot, new.key, ("evicted",))
         # Send "del" even without an old value: a value may have been written and
@@ -233,6 +233,9 @@ class KeyEvents:
                 after = self._replica.antichains.read_unread(after)  # To compare them.
             before = (*[one for one in after if one.dot not in new_dots], *removed[key])
             change = describe(version.dot, before, after, wall_us)
+            # A write that was made before the old value expired, but is committed after
+            # that, gets both descriptions; ``read`` chooses one for each reader.  A
+            # seal, compaction's tombstone, always has the lowest timestamp.
             if not version.is_seal and version.ts < change.lapsed:
                 in_time = describe(version.dot, before, after, version.ts)
                 # The version that frees an expired value has an earlier timestamp, too.
@@ -259,6 +262,7 @@ class KeyEvents:
             cursor = ExpiryCursor(wall_us, wall_us)
         events = []
         for one in self._changes_of(page, done):
+            # ``is_ahead(t)``: the reader has yet to be sent the expiries of time t.
             has_sent_expired = one.late and not cursor.is_ahead(one.late.lapsed)
             change = one.late if one.late and has_sent_expired else one
             if cursor.is_ahead(change.lapsed):

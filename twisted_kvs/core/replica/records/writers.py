@@ -16,10 +16,13 @@ the two writes are concurrent.  B cannot wait for the missing write, because A m
 cut off.  Nor can it leave that write out of the past of ``x``: a reader of ``x`` must
 find ``k``.
 
-So each process has two actors.  A write whose past names missing writes gets the second
-one, as ``x`` does.  All others get the first, as Bob's does, and both values of ``k``
-stay as siblings.  One limit remains: a write of the second actor also comes after the
-missing writes that earlier clients have named.
+So each process has two main actors.  A write whose past names missing writes gets the
+second one, as ``x`` does.  The others get the first, as Bob's does, and both values of
+``k`` stay as siblings.  One limit remains: a write of the second actor also comes after
+the missing writes that earlier clients have named.
+
+A long step, a command so large that it pauses for others, writes under a spare actor.
+Other writes go on meanwhile, and must not take counters in the middle of its batch.
 
 For a client's writes, ``Replica.put_together`` calls ``Writers.begin`` to choose the
 actor, and ``Writer.mint`` to create each version.
@@ -101,11 +104,11 @@ class Writer:
         return Version(actor, counter, key, value, ts, past, expires, evicted)
 
     def skip(self, count: int) -> None:
-        """Use up counters without minting their versions here."""
+        """Use up counters without minting, for a long step or a bulk seal."""
         self.counter += count
 
     def continue_after(self, counter: int, upto: VersionVector) -> None:
-        """Take over the last counter and the past of writes that a copy has minted."""
+        """Go on after a long step, which has minted with a copy of this ``Writer``."""
         self.counter, self.upto = counter, upto
 
 
