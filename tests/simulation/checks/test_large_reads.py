@@ -1,13 +1,17 @@
-"""A large HTTP read through a proxy has ten seconds; any other read has one."""
+"""After a fault, a large HTTP read through a proxy has ten seconds instead of one."""
 
 from __future__ import annotations
 
+from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
+from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.messages.forwards import Forward
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.requests.from_peers import forwarded
+from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.requests.routing.forwarding import Forwarder
 from twisted_kvs.simulation.checks.refusals import Requires
 from twisted_kvs.simulation.knobs import LARGE_VALUES, turned
 from twisted_kvs.simulation.simulation import Simulation
@@ -27,7 +31,7 @@ class LargeReadTests(SynchronousTestCase):
         self.cluster, self.clients = self.simulation.cluster, self.simulation.clients
         self.cluster.advance(2)
         network = self.cluster.network
-        sends = network.sends
+        self.sends = sends = network.sends
 
         def lose_second_try(boot_id: int, message: object, request: object) -> None:
             sends(boot_id, message, request)
@@ -41,6 +45,10 @@ class LargeReadTests(SynchronousTestCase):
         self.assertIsNotNone(self.clients.sessions[0].request)
         self.cluster.advance(0.2)
         self.assertEqual(self.simulation.events["answered Overloaded"], 1)
+
+    def assert_has_one_second(self) -> None:
+        with self.assertRaisesRegex(Violation, r"no answer from .* in 1\."):
+            self.cluster.advance(2)
 
     def test_large_value(self) -> None:
         self.clients.put_padded(0, 0, 100, 400)
@@ -60,8 +68,39 @@ class LargeReadTests(SynchronousTestCase):
         self.clients.put_padded(0, 0, 100, 10)
         self.clients.put_padded(0, 1, 100, 400)
         self.clients.get(0, PROXY, 0)
-        with self.assertRaisesRegex(Violation, r"no answer from .* in 1\."):
-            self.cluster.advance(2)
+        self.assert_has_one_second()
+
+    def test_overwritten_values_do_not_count(self) -> None:
+        self.patch(forwarded, "_value_bytes", lambda _: 400)
+        for _ in range(4):
+            self.clients.put_padded(0, 0, 100, 100)
+        self.clients.get(0, PROXY, 0)
+        self.assert_has_one_second()
+
+    def test_keys_before_the_cursor_do_not_count(self) -> None:
+        self.patch(forwarded, "_value_bytes", lambda _: 400)
+        self.clients.put_padded(0, 0, 100, 400)
+        self.clients.list(0, PROXY, 1)
+        self.assert_has_one_second()
+
+    def test_no_fault(self) -> None:
+        """A proxy that holds up a large result by itself gains no time."""
+        self.cluster.network.sends = self.sends
+        try_replica = Forwarder.try_replica
+
+        async def slowly(
+            forwarder: Forwarder, name: Name, request: KeyRequest, limit_s: float
+        ) -> object:
+            result = await try_replica(forwarder, name, request, limit_s)
+            if request.options.attempt.patient:
+                await deferLater(self.cluster.clock, 5)
+            return result
+
+        self.cluster.advance(10)
+        self.clients.put_padded(0, 0, 100, 400)
+        self.patch(Forwarder, "try_replica", slowly)
+        self.clients.get(0, PROXY, 0)
+        self.assert_has_one_second()
 
     def test_early_refusal(self) -> None:
         """A lost message excuses no refusal before the ten seconds are over."""

@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import reduce
+from heapq import nlargest
 from itertools import filterfalse
 from typing import TypeAlias
 
@@ -35,6 +36,11 @@ from twisted_kvs.core.values import content_view, is_binary
 from twisted_kvs.core.versions import visible
 from twisted_kvs.node import Node
 from twisted_kvs.simulation.excuses.events import Cause, Event
+from twisted_kvs.simulation.excuses.promises import (
+    LARGE_READ_S,
+    NO_ANSWER,
+    SECOND_FETCH_S,
+)
 from twisted_kvs.simulation.model.oracle import Write, after, covered, joined
 from twisted_kvs.simulation.violation import Violation, checking
 from twisted_kvs.simulation.world.cluster import Process
@@ -133,16 +139,44 @@ class ReadChecks:
     def is_large(self, request: OpenRequest) -> bool:
         """
         Return whether a read's node has asked a replica for a large result, and the
-        clients have written enough to the read's keys for such a result.
+        values that the read could return are large enough for such a result.
         """
         read = request.process.boot_id, request.operation, request.key
         asked_at = self._second_try_at.get(read)
         if not request.operation.reads or asked_at is None or asked_at < request.sent:
             return False
-        by_key = self._oracle.by_key
-        keys = by_key if request.operation is Operation.KEYS else [request.key]
-        writes = [write for key in keys for write in by_key.get(key, ())]
-        return sum(len(write.value or b"") for write in writes) > LARGE_BYTES
+        if request.operation is not Operation.KEYS:
+            return self._bytes_max(request.key) > LARGE_BYTES
+        sizes = map(self._bytes_max, self._listable(request))
+        return sum(nlargest(request.options.read.selection.limit, sizes)) > LARGE_BYTES
+
+    def extra_s(self, request: OpenRequest) -> float:
+        """Return the time that faults add to the limit of a large read; else 0."""
+        if not self.is_large(request):
+            return 0.0
+        if self._timeline.find(NO_ANSWER, since=request.sent):
+            return LARGE_READ_S
+        # The second try may wait for missing writes, as the first one has.
+        return SECOND_FETCH_S if request.may_be_stale else 0.0
+
+    def _bytes_max(self, key: str) -> int:
+        """
+        Return the largest size that a read may find for a key: that of its largest
+        write.  A CRDT joins one write of each actor, for the key and each of its pages.
+        """
+        is_joined = key in self._oracle.crdt_keys
+        sizes: dict[object, int] = {}
+        for row in key, *self._pages.rows.get(key, ()):
+            for write in self._oracle.by_key.get(row, ()):
+                part = (row, write.actor) if is_joined else row
+                sizes[part] = max(sizes.get(part, 0), len(write.value or b""))
+        return sum(sizes.values())
+
+    def _listable(self, request: OpenRequest) -> list[str]:
+        """Return the keys that a listing may show, whatever its page size."""
+        first = request.options.read.selection.after
+        own = filterfalse(request.process.foreign.__contains__, self._oracle.by_key)
+        return [key for key in own if key > first and not is_internal(key)]
 
     def check(self, request: OpenRequest, answer: Answer, *, stale: bool) -> None:
         """Check an answer, and add what it shows to what the client knows."""
@@ -323,9 +357,7 @@ class ReadChecks:
             msgspec.json.decode(entry["key"], type=str): entry
             for entry in msgspec.json.decode(fields["keys"], type=list[Fields])
         }
-        first = request.options.read.selection.after
-        own = filterfalse(request.process.foreign.__contains__, self._oracle.by_key)
-        keys = [key for key in own if key > first and not is_internal(key)]
+        keys = self._listable(request)
         if msgspec.json.decode(fields["next"]) is not None:
             assert len(found) == request.options.read.selection.limit, answer
             keys = [key for key in keys if key <= max(found)]

@@ -84,6 +84,9 @@ the client gets 504 or ``UNKNOWN``."""
 LARGE_READ_S = 10.0
 """The time that a proxy has for the result of a large HTTP read, in its second try."""
 
+SECOND_FETCH_S = 0.5
+"""How long a replica may wait for missing writes in the second try of a large read."""
+
 HANDOVER = (Cause.STOP, Cause.START, Cause.VIEW_CHANGE, Cause.RETURN)
 """The planned events that may change the primary: stops, starts, view changes and its
 return to the first site.  Between far nodes that change takes longer than the one
