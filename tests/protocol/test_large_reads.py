@@ -61,9 +61,7 @@ class HttpTests(SynchronousTestCase):
     """Three replicas and a proxy.  The simulator checks the answers."""
 
     def setUp(self) -> None:
-        knobs = turned(LARGE_VALUES, Settings())
-        settings = knobs.__enter__()
-        self.addCleanup(knobs.__exit__, None, None, None)
+        settings = self.enterContext(turned(LARGE_VALUES, Settings()))
         self.simulation = Simulation(settings, nodes=4, k=3, keys=2)
         self.injector = self.simulation.injector
         self.simulation.cluster.advance(3)

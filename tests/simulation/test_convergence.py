@@ -9,8 +9,8 @@ messages came.  Three rules choose it:
 2. Otherwise the two writes are concurrent, and the later timestamp wins.
 3. If the timestamps are equal, the replica with the higher address wins.
 
-``WinnerTests`` shows each rule by hand.  But bugs hide in orders of events that nobody
-thinks of, so the other tests generate *histories*: lists of operations, such as::
+``WinnerTests`` shows each rule by hand.  But most bugs need a rare order of events, so
+the other tests generate *histories*: lists of operations, such as::
 
     ("write", 0, 1, 0)    client 0 writes at node 1, to key 0
     ("ask", 2, 1)         node 2 asks node 1 for the writes that it lacks

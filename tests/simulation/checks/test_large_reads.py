@@ -24,9 +24,7 @@ class LargeReadTests(SynchronousTestCase):
     """The network loses the second try, in which a proxy asks for a large result."""
 
     def setUp(self) -> None:
-        knobs = turned(LARGE_VALUES, Settings())
-        settings = knobs.__enter__()
-        self.addCleanup(knobs.__exit__, None, None, None)
+        settings = self.enterContext(turned(LARGE_VALUES, Settings()))
         self.simulation = Simulation(settings, nodes=2, k=1, keys=2)
         self.cluster, self.clients = self.simulation.cluster, self.simulation.clients
         self.cluster.advance(2)

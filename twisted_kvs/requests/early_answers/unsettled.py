@@ -115,7 +115,7 @@ class UnsettledWrites:
 
     def mark_settled(self, seen: VersionVector) -> None:
         """
-        Note that the writes of ``seen`` are settled, and tell the listeners.  If
+        Note that the writes of ``seen`` are settled, and call the listeners.  If
         clients have seen further writes meanwhile, ``vector`` stays as it is.
         """
         if leq(self.vector, seen):

@@ -9,7 +9,7 @@ All nodes have ``key = first``.  Then node C is cut off::
 If the eviction were an ordinary delete, its later timestamp would win.  After the heal
 ``second`` would be gone, although A only wanted the space of ``first``.  Nor can A just
 drop the key from its own disk: replicas with equal version vectors must have equal
-data, or gossip could not tell what a peer lacks.
+data, because gossip finds missing writes by these vectors alone.
 
 So an eviction is a replicated write that replaces only what its node has, and loses
 against a concurrent write.  ``GET key`` returns ``second``.  It has three forms:
