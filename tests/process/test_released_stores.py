@@ -19,8 +19,10 @@ from tests.releases.make_store import (
     SINGLES,
     WITH_GROUPS,
     WITHOUT_VIEW,
+    follows_change,
     has_traded,
     prepare_node,
+    read_setup,
     send_command,
 )
 from tests.storage.sqlite.closed_stores import run_sql
@@ -110,6 +112,9 @@ class SingleTests(ReleasedCase):
             self.start_current(*ends)
             wait_until("the link catches up", partial(has_traded, "sent", "waiting"))
             self.assertIn("NOPERM", send_command(SHOP, "SET price:sent 2"))
+            if setup := json.loads(packed.with_name(ANSWERS).read_bytes()).get("setup"):
+                wait_until("the added rule runs", partial(follows_change, "updated"))
+                self.assertEqual(read_setup(), setup)
             for node in ends:
                 node.stop()
         self.assertGreater(judged, 0)

@@ -216,8 +216,7 @@ SINGLES = {
 only assumes its protocol version (R29).  The third has a cap, and forgets evictions
 because its other member has gone (R46).  The fourth has voted (R53), and is killed
 while some commits (R62) and an early answer (R55) are not in its database.  The fifth
-has no view.  Up to 0.8.0, the second and the fifth keep the format of the release
-before."""
+has no view."""
 OFFICE, SHOP = "127.0.0.1:21121", "127.0.0.1:21141"
 LINK_FILE = "kvs-data/shop37.link"
 LINKED = {
@@ -231,6 +230,8 @@ LINK_WRITES = {
 }
 """Each end sends them twice: with the word ``sent`` while the link is live, and with
 ``waiting`` while the other end is down."""
+LINK_CHANGE = "--pull menu: --as {shop}:menu: --quota 100MiB"
+"""What head office changes later, so that both ends store a setup."""
 REDIS_OFFSET = 10
 """From the port of a node to its port for Redis clients."""
 STATUS = ("version_vector", "clock", "floor", "versions", "view", "numbers")
@@ -333,18 +334,23 @@ def record_singles(directory: Path, program: str) -> dict[str, object]:
     return replies
 
 
-def record_link(directory: Path, program: str) -> None:
-    """Fill the stores of ``LINKED``; each ends with writes that the other one lacks."""
-    rules = "--pull price: --push sale: --send orders --receive jobs"
-    words = f"link add shop37 {rules} --office {OFFICE} --days 3650 --auth-file="
-    with (directory / LINK_FILE).open("wb") as file:
-        subprocess.run(
+def record_link(directory: Path, program: str) -> dict[str, object]:
+    """
+    Fill the stores of ``LINKED``; each ends with writes that the other one lacks.
+
+    :returns: the shop's setup, as head office shows it.
+    """
+
+    def run(words: str) -> bytes:
+        return subprocess.check_output(
             [sys.executable, "-m", "twisted_kvs", *words.split()],
             env=clean_environment({"PYTHONPATH": program}),
             cwd=directory,
-            stdout=file,
-            check=True,
         )
+
+    rules = "--pull price: --push sale: --send orders --receive jobs"
+    file = run(f"link add shop37 {rules} --office {OFFICE} --days 3650 --auth-file=")
+    (directory / LINK_FILE).write_bytes(file)
     nodes = [
         prepare_node(directory, name, PYTHONPATH=program, **settings)
         for name, settings in LINKED.items()
@@ -355,6 +361,10 @@ def record_link(directory: Path, program: str) -> None:
             wait_ready(node)
             _trade(node.name, "sent")
         wait_until("the link has sent everything", partial(has_traded, "sent"), REST_S)
+        run(f"link set shop37 {LINK_CHANGE} --node {OFFICE}")
+        wait_until("the shop follows", partial(follows_change, "sent"), 3 * REST_S)
+        wait_until("it reports", lambda: read_setup()["setup"] == "latest", 3 * REST_S)
+        setup = read_setup()
         for node in nodes:
             node.stop()
         for node in nodes:
@@ -365,6 +375,19 @@ def record_link(directory: Path, program: str) -> None:
     finally:
         for node in nodes:
             node.discard()
+    return setup
+
+
+def read_setup() -> dict[str, object]:
+    """Return what head office shows of the shop's setup."""
+    [link] = ask(OFFICE, "GET", "/kvs/links").fields["links"]
+    return {name: link[name] for name in ("setup", "quota", "allow", "office")}
+
+
+def follows_change(word: str) -> bool:
+    """Write under the rule of ``LINK_CHANGE``; whether the shop has this key."""
+    send_command(OFFICE, f"SET shop37:menu:{word} 1")
+    return send_command(SHOP, f"EXISTS menu:{word}") == "1"
 
 
 def _trade(name: str, word: str) -> None:
@@ -669,7 +692,7 @@ def main() -> None:
     answers: dict[str, object] = {}
     with TemporaryDirectory() as place:
         answers["singles"] = record_singles(Path(place), program)
-        record_link(Path(place), program)
+        answers["setup"] = record_link(Path(place), program)
         shutil.make_archive(str(target / "singles"), "xztar", f"{place}/kvs-data")
     with TemporaryDirectory() as place:
         recording = Recording(Path(place), program)
