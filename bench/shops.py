@@ -42,9 +42,10 @@ import msgspec
 from tests.links.fixed_route import FixedRoute
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.errors import KVSError, PeerUnreachable, error_of
+from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.keys.link_rules import Rule
 from twisted_kvs.links import gzip_messages
-from twisted_kvs.links.calls.base import LINK_PROTOCOL, Call
+from twisted_kvs.links.calls.base import Call
 from twisted_kvs.links.calls.checks import CompareRanges, ListRanges, Range, Ranges
 from twisted_kvs.links.calls.ends import ANSWERS, Closed
 from twisted_kvs.links.calls.mirrors import (
@@ -140,7 +141,9 @@ class _Shop:
                 self.has_large_value = True
                 return None
             case Report():
-                return Reported(protocol=LINK_PROTOCOL, cluster=self._cluster)
+                return Reported(
+                    protocol=PROTOCOL_VERSION, at=time.time(), cluster=self._cluster
+                )
             case ListRanges():
                 return _NO_KEYS
             case CompareRanges():

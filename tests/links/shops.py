@@ -12,6 +12,7 @@ from tests.groups.machines import Collector, Machine, MachinesCase, Reply
 from twisted_kvs import tap
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
+from twisted_kvs.core.release import RELEASE
 from twisted_kvs.links import gzip_messages
 from twisted_kvs.links.calls.reports import Hold, Report, RuleStatus
 
@@ -60,7 +61,7 @@ def status_report(
     rules = [RuleStatus(rule, "live") for rule in RULES.rules()]
     if held:
         rules[1] = RuleStatus(Rule("push", "sale:"), "held", reason, hold=HOLD)
-    return Report("0.8.0", every_s, 0, rules)
+    return Report(RELEASE, every_s, 0, rules, at=1.0, can_check=True)
 
 
 def report(office: Machine, name: str = RULES.name, **state: Any) -> Any:

@@ -5,9 +5,12 @@ from __future__ import annotations
 from twisted.internet.defer import ensureDeferred
 
 from tests.links.chain import Chain, ChainCase, Cluster
+from tests.links.mirror_cases import fill_hash
 from tests.selection import slow
 from twisted_kvs.core.errors import ConditionFailed
+from twisted_kvs.links.calls.mirrors import ReadPart
 from twisted_kvs.links.calls.reports import Hold
+from twisted_kvs.links.ends.store import LinkStore
 from twisted_kvs.web.link_api import Resume
 
 
@@ -62,6 +65,30 @@ class HoldTests(ChainCase):
         sales = self.shop("MGET", "sale:a", "sale:b", "sale:c")
         self.assertEqual(sales, [b"1", b"new", b"new"])
         self.assertEqual(self.office.queue("orders"), [b"a", b"b", b"c"])
+
+    @slow
+    def test_a_fill_publishes_no_part_of_a_write(self) -> None:
+        """Head office's hash changes during the copy, and no patch will follow."""
+        fill_hash(self.shop, "sale:all")
+        self.chain.reach("live")
+        self.advance(10)
+        self.shop.restore()
+        self.chain.delay_s, fields = 0.1, [f"f{n}" for n in range(20)]
+        line = self.chain.lines
+
+        def has_read_a_part() -> bool:
+            return any(type(c) is ReadPart for x in line.values() for c in x.calls)
+
+        self.chain.resume("fill", end=self.office)
+        self.assertTrue(self.advance(30, until=has_read_a_part))
+        self.advance(0.15)
+        words = [word.encode() for one in fields for word in (one, "new")]
+        writing = LinkStore(self.office.nodes()[0]).run(
+            (0, [b"HSET", b"shop7:sale:all", *words])
+        )
+        self.chain.machines.wait(ensureDeferred(writing))
+        self.chain.reach("live", limit_s=90)
+        self.assertEqual(self.shop("HMGET", "sale:all", *fields), [b"new"] * 20)
 
     def test_a_restored_shop(self) -> None:
         """To continue deletes the sales that the shop has lost."""

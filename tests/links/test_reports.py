@@ -15,7 +15,6 @@ from tests.links.shops import (
     content,
     pass_wall_time,
     send,
-    status_report,
     token_of,
 )
 from tests.links.status_cases import new_report
@@ -142,14 +141,6 @@ class CheckTests(ReportCase):
         self.assertEqual(self.link()["state"], "behind")
         self.report(new_report(second))
         self.assertEqual(self.link()["state"], "live")
-
-    def test_a_shop_of_0_8_stays_live(self) -> None:
-        """A shop of 0.8 cannot run a check, and the status says so."""
-        self.report(status_report())
-        self.check()
-        self.assertEqual(
-            (self.link()["state"], self.link()["can_check"]), ("live", False)
-        )
 
     def test_shops_take_turns(self) -> None:
         """A turn is free again when its shop has finished, or takes too long."""

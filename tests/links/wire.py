@@ -73,6 +73,7 @@ class Wire:
     down: Direction = field(default_factory=Direction)
     request_bytes_max: float = math.inf
     """The proxy answers a longer body with 413, as nginx does above 1 MiB."""
+    refused_requests: int = 0
     buffers_requests: bool = False
     """Whether the proxy passes on only whole requests, as nginx does."""
     buffer_bytes: int = 64 * 1024
@@ -283,6 +284,7 @@ class Proxy(Protocol):
             length := int(announced[1]) if announced else 0
         ) > self._wire.request_bytes_max:
             self._has_refused = True  # The client closes, as the answer asks it to.
+            self._wire.refused_requests += 1
             self.transport.write(_TOO_LARGE)
         elif len(self._request) < body_at + length:
             if not self._wire.buffers_requests:

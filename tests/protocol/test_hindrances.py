@@ -226,33 +226,3 @@ class LostSuccessorTests(HindranceCase):
         took_s, obstacle = self.stop_primary()
         self.assertIn(f"{self.names[1]} does not answer", obstacle)
         self.assertLess(took_s, 4)
-
-
-@slow
-class MixedClusterTests(HindranceCase):
-    """Only the primary is upgraded, so its successor names no reason."""
-
-    older = True
-
-    def setUp(self) -> None:
-        self.begin()
-        self.injector.update(0)
-        self.cluster.advance(5)
-        self.node(1).primary_order.go_last()
-        self.cluster.advance(3)
-        self.cluster.processes.sort(key=lambda one: self.names.index(one.name))
-        self.assertTrue(self.node(0).primary_order.is_primary)
-        self.injector.full(1, True)
-        self.write()
-
-    def test_no_cause_is_guessed(self) -> None:
-        """The primary gives up after the retry of a commit, and names the replica."""
-        self.assertIsNone(self.heard())
-        took_s, obstacle = self.stop_primary()
-        self.assertIn(f"{self.names[1]} lacks its last writes, and gives no", obstacle)
-        self.assertLess(took_s, 3)
-
-    def test_one_retry_is_awaited(self) -> None:
-        """A replica that has room again gets the writes."""
-        self.injector.full(1, False)
-        self.assert_passed_on(self.stop_primary()[1])

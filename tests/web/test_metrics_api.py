@@ -292,8 +292,6 @@ class ReplicationTests(MetricsCase):
         away = self.names[2]
         blocked_s = self.value("kvs_compaction_blocked_seconds", away)
         self.assertGreater(blocked_s, 10)
-        first_name = self.value("kvs_compaction_held_up_seconds", away)
-        self.assertEqual(first_name, blocked_s)
         self.assertEqual(self.value("kvs_keys"), 1)
         self.simulation.injector.start(2)
         self.cluster.advance(15)

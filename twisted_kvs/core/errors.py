@@ -191,7 +191,7 @@ class KeyLocked(Overloaded):
 class ScriptBusy(KVSError):
     """The same call of a script has already run for 5 s.  Nothing was written."""
 
-    # Nodes of 0.8.0 know this code, and send the error to their clients as BUSY.
+    # The client's node sends an error with this code to Redis clients as BUSY.
     code = "sent_again"
     status = 503
 

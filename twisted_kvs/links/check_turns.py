@@ -38,7 +38,7 @@ class CheckTurns:
             return True
         # A link that has just started checks anyway, and a held mirror does not check.
         is_held = all(one.state == "held" for one in mirrors)
-        if is_held or not (report.check and report.can_check):
+        if is_held or not report.check:
             return True
         self._ends = {name: end for name, end in self._ends.items() if now < end}
         if len(self._ends) < TURNS_MAX:

@@ -43,8 +43,8 @@ class LinkFile(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """How often the shop reports to head office."""
     allow: Annotated[tuple[str, ...], msgspec.Meta(max_length=RULES_MAX)] | None = None
     """The prefixes under which head office may add ``--push`` and ``--send`` rules, as
-    ``PREFIX`` or ``DATABASE/PREFIX``.  None, as in a file of 0.8.0: it may add no rule
-    of any kind."""
+    ``PREFIX`` or ``DATABASE/PREFIX``.  None, as in the files that 0.8.0 has written: it
+    may add no rule of any kind."""
 
     @property
     def id(self) -> str:

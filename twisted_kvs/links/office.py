@@ -40,6 +40,7 @@ from twisted_kvs.core.errors import (
     Forbidden,
     KVSError,
     Overloaded,
+    Unauthorized,
 )
 from twisted_kvs.core.keys.link_rules import MESSAGE_BYTES_MAX, Rule
 from twisted_kvs.core.messages.results import Watched
@@ -61,7 +62,7 @@ from .ends.local import LocalEnd
 from .ends.pieces import UploadEnd
 from .ends.reports import LinkReports
 from .ends.store import LinkStore, shielded
-from .fleet.shops import Shop
+from .fleet.shops import OUTDATED, Shop
 from .line.downloads import TEXT_BYTES_MAX, LongAnswers
 from .quotas import store_for
 from .registry import Registry
@@ -184,6 +185,10 @@ class Office:
 
     async def _answer_report(self, shop: Shop, report: Report) -> Reported:
         answer = await self._end(shop, report).ask(report)
+        if not report.at:
+            # Refuse an outdated shop only now, so that ``kvs link ls`` has its report.
+            # ``can_check`` is no such sign: it may be about this end before its update.
+            raise Unauthorized(OUTDATED)
         refusals = {one.rule: shop.refusal(one.rule) for one in report.rules}
         pauses = {one.rule: one for one in answer.pauses}
         pauses |= {r: RulePause(r, str(why)) for r, why in refusals.items() if why}

@@ -118,8 +118,8 @@ MUTATIONS = (
     Mutation(
         "links",
         "a mirror that owes a check is shown as live",
-        "if not report.can_check or report.check == check:",
-        "if True:",
+        "if report.check == check:\n        return report.rules",
+        "if True:\n        return report.rules",
         f"{_REPORTS}.CheckTests.test_not_live_until_checked",
     ),
     Mutation(

@@ -236,8 +236,7 @@ def _add_revocations(path: Path, entries: Mapping[str, str]) -> None:
         old = read_bytes(str(path))
         auth = parse_auth_file(decode(old))
         # If the file has a mistyped revocation, add even an entry that counts as
-        # revoked.  An older node ignores the mistyped line, and the operator is to
-        # delete it.
+        # revoked: the operator is to delete the mistyped line.
         lines = [
             f"revoked {entry}  # {comment}\n"
             for entry, comment in entries.items()

@@ -13,8 +13,7 @@ line revokes all files of the shop up to that time::
     revoked shop37/5f0c6e2b9d41a783
     revoked shop37/fff1799097905123
 
-The second line has the form of an id, because 0.8.0 refuses an auth file with any other
-line.  That release therefore reads it as the id of a token that does not exist.
+The second line has the form of an id, and holds the time of issue after ``fff``.
 """
 
 from __future__ import annotations

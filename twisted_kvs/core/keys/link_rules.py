@@ -46,7 +46,7 @@ SHOP = "{shop}"
 """In a rule's name at head office, this stands for the name of the shop."""
 _SEPARATOR = "\N{NO-BREAK SPACE}as\N{NO-BREAK SPACE}"
 """Separates the two names of a rule in files and keys.  A name may have an ordinary
-space, but not this one.  So 0.8.0 refuses such a rule, and does not misread it."""
+space, but not this one."""
 _OTHER_KEYS = f"other keys than those of the links, {RECORDS}"
 _DATABASE = re.compile(r"([0-9]{1,2})/(.*)", re.DOTALL)
 
@@ -116,7 +116,7 @@ class Rule(msgspec.Struct, frozen=True):
         Return a rule of the command line as one shop stores it.
 
         With a name at head office, the name in the shop may have ``SHOP``, too.
-        Without, it is taken as it is, as 0.8.0 did.
+        Without, it is taken as it is.
         """
         if not self.at_office:
             return self

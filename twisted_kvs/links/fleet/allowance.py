@@ -33,7 +33,7 @@ class Allowance(NamedTuple):
             return ""
         if self.prefixes is None:
             return (
-                f"the shop's file is from 0.8.0, and allows no new rule like '{rule}'; "
+                f"the shop's file allows no new rule like '{rule}'; "
                 f'it needs "allow": [] in this file, or a new file{_REPLACES}'
             )
         if not rule.starts_at_shop or is_under(rule, self._allowed()):

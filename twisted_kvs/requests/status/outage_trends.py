@@ -131,15 +131,13 @@ class OutageTrends:
 
     def metrics(self) -> Iterator[Metric]:
         blocked, peers = self.blocked_s(), sorted(self._members.peers)
-        # The second name is the metric's former name, which dashboards may still use.
-        for name in "kvs_compaction_blocked_seconds", "kvs_compaction_held_up_seconds":
-            yield gauge(
-                name,
-                "How long a member has blocked compaction by not confirming writes, or "
-                "0; deleted keys keep using space meanwhile.",
-                {peer: blocked.get(peer, 0.0) for peer in peers},
-                "peer",
-            )
+        yield gauge(
+            "kvs_compaction_blocked_seconds",
+            "How long a member has blocked compaction by not confirming writes, or 0; "
+            "deleted keys keep using space meanwhile.",
+            {peer: blocked.get(peer, 0.0) for peer in peers},
+            "peer",
+        )
         yield gauge(
             "kvs_compaction_waiting_bytes",
             "Size of what is stored only because compaction has not removed it, about.",

@@ -71,8 +71,7 @@ def find_repeats(path: str) -> Iterator[str]:
     """
     Yield a warning for each setting whose value a later line replaces.
 
-    All readers take the last line.  A repetition is no error, so that a file from an
-    earlier release keeps working.
+    All readers take the last line.
     """
     last: dict[str, tuple[int, str]] = {}
     for number, line in enumerate(split_lines(read_text(path)), 1):

@@ -4,8 +4,8 @@ Clean up the values of environment variables: quotes, comments, ``~`` and typos.
 A shell removes quotes and comments and replaces ``~``.  ``docker run --env-file`` and
 Kubernetes hand on every character, and systemd hands on all but the quotes.
 
-Invariant: a path that exists is used as it was given.  Earlier releases took every
-character literally, so their data may be at such a path.
+Invariant: a path that exists is used as it was given.  A node's data may be at such a
+path, and the node would start empty at another one.
 """
 
 from __future__ import annotations

@@ -105,7 +105,7 @@ OPTIONS = frozenset(BatchWrite.__struct_fields__) - {
 }
 """
 Fields of a batch write that a request about one key refuses.  Such a request ignores
-the other batch fields, for compatibility with clients of release 0.2.0.
+the other batch fields, as it does all unknown fields.
 """
 _OBJECTS = msgspec.json.Decoder(list[dict[str, msgspec.Raw]])
 _LIST = msgspec.json.Decoder(list[msgspec.Raw])

@@ -15,7 +15,7 @@ const byNumber = (numberOf) => (one, other) => numberOf(one) - numberOf(other);
 const lagOf = ({ behind_since: since }) => (since ? linked.at - since : 0);
 
 // By title: a link's cell, and the first order, which has the worst on top.  A column without any text is left out:
-// only a head office of 0.9.0 or later knows bytes and setups.
+// only head office knows bytes and setups.
 const LINK_COLUMNS = {
   Link: { cell: drawLinkName, compare: (one, other) => naturally(one.name, other.name) },
   State: { cell: linkState, compare: byNumber(({ state }) => LINK_STATES.indexOf(state)), isDescending: true },

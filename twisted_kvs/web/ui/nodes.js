@@ -162,7 +162,6 @@ function drawNodes() {
 
 const inMiB = (bytes) => (bytes / 2 ** 20).toLocaleString("en", { maximumFractionDigits: 1 });
 
-// A node of an older release has only some of these fields.
 function drawOutlook({ compaction, disk, key_patterns: patterns, no_primary_s: noPrimaryS, numbers, removed }) {
   const blocking = Object.entries(compaction.blocked_since ?? {}).map(([name, since]) =>
     `Node ${numbers[name]} has blocked compaction for ${span(compaction.blocked_s[name])}, since ${

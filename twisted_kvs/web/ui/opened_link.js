@@ -30,7 +30,7 @@ function drawOpenedLink() {
     html("tbody", {}, ...(link?.rules ?? []).map((status) => drawRule(status, link.name))));
 }
 
-// Returns titles with their lines.  A shop, and a node of 0.8.0, know only some of them.
+// Returns titles with their lines.  A shop knows only some of them.
 function linkFacts(link) {
   const { setup, setup_reason: why, bytes, quota, office, allow, last_reason: last } = link;
   const ofOffice = (...texts) => (setup ? texts : []);

@@ -54,7 +54,7 @@ comparison, up to this limit."""
 SLICE_S = 0.25
 """After this much time on large values, small values are compared again."""
 _NONE, _STREAM = b"none", b"stream"
-_NO_FIELD_TTLS = "its fields have TTLs, which need Redis 7.4, Valkey 9 or kvs 0.8.0"
+_NO_FIELD_TTLS = "its fields have TTLs, which need Redis 7.4 or Valkey 9"
 _HYPERLOGLOGS = b"HYLL\0\0\0\0", b"HYLL\1\0\0\0"
 _ITEM_COMMANDS = {
     ValueKind.HASH: (b"HMGET", b"HDEL"),

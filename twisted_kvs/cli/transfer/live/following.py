@@ -52,7 +52,7 @@ QUIET_S, FINISH_S = 0.25, 5.0
 ``FINISH_S`` for such a pause."""
 GROUPS_S, STREAM_S = 1.0, 0.05
 """Consumer groups are compared every ``GROUPS_S``, plus ``STREAM_S`` per stream, even
-if the source reports no change: a node of 0.5.0 does not report a new consumer."""
+if the source reports no change: Redis reports no change of a consumer group."""
 LIBRARIES_S = 5.0
 """The interval at which functions are compared; no store reports their changes."""
 RETRY_S, GIVE_UP_S = 1.0, 600.0
