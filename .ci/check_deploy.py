@@ -23,7 +23,6 @@ from kubernetes_validate.utils import all_versions, major_minor
 from twisted.internet.testing import MemoryReactorClock
 
 from twisted_kvs.groups.processes.layout import lay_out
-from twisted_kvs.service.auth_file import ADD_FILE
 from twisted_kvs.service.configuration.options import Configuration, Options
 
 PROJECT = Path(__file__).parent.parent
@@ -160,13 +159,6 @@ def check_pod(pods: Object) -> None:
         f" --from-file={path.removeprefix('/run/kvs/')}" for path in files
     )
     assert told in (PROJECT / "docs/operations/kubernetes.md").read_text("utf-8"), told
-    assert {"name": "KVS_OPEN_UNTIL_AUTH", "value": "true"} in container["env"]
-    # What a node without an auth file tells its operator to do.
-    command, patched = ADD_FILE.split(" -p ")
-    assert command == f"kubectl patch secret {secrets[secret]['secretName']}"
-    [added] = yaml.safe_load(patched.strip('"'))["stringData"]
-    assert f"/run/kvs/{added}" in files
-    assert ADD_FILE in (PROJECT / "docs/operations/security.md").read_text("utf-8")
 
 
 def patch(old: Any, new: Any) -> Any:
@@ -240,9 +232,6 @@ def check_chart(versions: list[str]) -> None:
         found = [one for one in found if one["metadata"]["name"] != "other-primary"]
         objects = {one["kind"]: one for one in found}
         check_stateful_set(objects, [one for one in found if one["kind"] == "Service"])
-        assert not any(
-            n.open_until_auth for n in read_configurations(objects["StatefulSet"])
-        )
     for values in BAD_VALUES:
         assert "schema" in render(values).stderr, values
 

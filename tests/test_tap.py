@@ -148,8 +148,7 @@ class Assembly(SynchronousTestCase):
             with self.assertRaisesRegex(BadConfiguration, "KVS_AUTH_FILE .--auth-f"):
                 self.build(KVS_DATA_DIR="", KVS_LISTEN="tcp:80", KVS_AUTH_FILE=path)
 
-    def test_a_new_cluster_needs_its_auth_file(self) -> None:
-        """The setting for the upgrade of older clusters does not open a new one."""
+    def test_a_node_does_not_start_without_its_auth_file(self) -> None:
         path, directory = Path(self.mktemp()), self.mktemp()
         path.mkdir()
         with self.assertRaisesRegex(BadConfiguration, "KVS_AUTH_FILE .--auth-file"):
@@ -157,7 +156,6 @@ class Assembly(SynchronousTestCase):
                 KVS_DATA_DIR=directory,
                 KVS_LISTEN="tcp:80",
                 KVS_AUTH_FILE=str(path / "auth"),
-                KVS_OPEN_UNTIL_AUTH="true",
             )
 
     def test_a_good_directory_is_not_touched(self) -> None:

@@ -91,8 +91,6 @@ spec:
               value: "2000"
             - name: KVS_DRAIN_S
               value: "10"
-            - name: KVS_OPEN_UNTIL_AUTH
-              value: "true"
           startupProbe:
             httpGet:
               path: /health/live

@@ -27,7 +27,6 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadConfiguration, DiskFull, KVSError, StoreRefused
 from twisted_kvs.groups.processes.splitting import directory_of, prepare
 from twisted_kvs.service.configuration.options import directory_name
-from twisted_kvs.service.open_cluster import OPEN_FILE
 from twisted_kvs.slots import SlotRange
 from twisted_kvs.storage.journal import JournalRecord, encode_record
 from twisted_kvs.storage.log_records import (
@@ -184,19 +183,9 @@ class SplitTests(SplitCase):
             machine.prepare(groups)
             self.assert_holds(machine, groups, self.whole)
 
-    def test_open_machine_stays_open(self) -> None:
-        """Each group knows that clients needed no token."""
-        (self.root / OPEN_FILE).touch()
-        for groups in (2, 4):
-            self.machine.prepare(groups)
-            self.assertEqual(len(list(self.root.rglob(OPEN_FILE))), groups)
-
     @slow
     def test_stores_of_releases(self) -> None:
-        """
-        A store of any release is split without loss, and one from before access tokens
-        stays open.
-        """
+        """A store of any release is split without loss."""
         formats = set()
         for packed in Path(releases.__file__).parent.glob("*/stores.tar.xz"):
             places = Path(self.mktemp()), Path(self.mktemp())
@@ -217,7 +206,6 @@ class SplitTests(SplitCase):
                     place = directory_of(split.root, slot_range)
                     now = run_sql(place, "PRAGMA user_version")
                     self.assertEqual(now, [(max(format_, FORMAT_RELEASED),)])
-                    self.assertEqual((place / OPEN_FILE).exists(), format_ == 2)
         self.assertEqual(formats, set(range(2, FORMAT_RELEASED + 1)))
 
 

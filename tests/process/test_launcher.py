@@ -19,10 +19,9 @@ import trustme
 from tests.certificates import write_certificate
 from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
 from twisted_kvs.groups.connections import LATE_S
-from twisted_kvs.service.open_cluster import OPEN_FILE
 from twisted_kvs.slots import SlotRange
 
-from .asking import HTTPS, ask, get, put, status
+from .asking import HTTPS, ask, get, put
 from .balancing import is_ready
 from .harness import (
     RUN_TWISTD,
@@ -292,28 +291,6 @@ class SecuredTests(LauncherCase):
             for client, group in (("a", 0), ("a", 1), ("b", 1))
         ]
         self.assertEqual(statuses, [201, 201, 200])
-
-    def test_join_an_open_cluster(self) -> None:
-        """All groups of a new machine join, and stay open until there is a file."""
-        first, second = free_names(2)
-        settings = {"KVS_SECRET": "ours", "KVS_GROUPS": "2"}
-        member = self.node(first, K="2", VIEW=first, **settings)  # type: ignore[arg-type] # only settings
-        member.start()
-        wait_ready(member)
-        for key in KEYS:
-            patiently(put, first, key, key)
-        settings |= {"KVS_OPEN_UNTIL_AUTH": "1", "KVS_AUTH_FILE": "auth"}
-        new = self.node(second, KVS_JOIN=first, **settings)  # type: ignore[arg-type] # only settings
-        new.start()
-        wait_ready(new)
-        for group, key in enumerate(KEYS):
-            self.assertEqual(status(own_port(second, group))["view"], [first, second])
-            self.assertEqual(patiently(get, second, key).fields["value"], key)
-        self.assertEqual(new.log_text.count("clients need no access token"), 1)
-        (self.directory / "auth").write_text("a" * 32)
-        self.wait_for_line(new, "the auth file has changed", 2)
-        self.assertEqual({get(second, key).status for key in KEYS}, {401})
-        self.assertEqual(list(new.data.rglob(OPEN_FILE)), [])
 
 
 class DaemonTests(LauncherCase):

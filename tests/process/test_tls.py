@@ -17,8 +17,6 @@ import trustme
 
 from tests.certificates import EXPIRED, write_certificate
 from twisted_kvs.client import Client, KVSError, backup
-from twisted_kvs.core.causality import Name
-from twisted_kvs.service.open_cluster import ask_without_token
 
 from .asking import HTTPS, ask, delete, get, put, scrape
 from .balancing import Balancer
@@ -100,9 +98,6 @@ class TlsTests(ProcessCase):
             self.assertEqual(read.fields["value"], f"{number}" * 50_000)
         self.assertEqual(patiently(delete, proxy, "key", read.payload).status, 200)
         self.assertTrue(present_certificate(names[0], self.directory / "ca.crt"))
-        context = ssl.create_default_context(cafile=self.directory / "ca.crt")
-        found = [ask_without_token(Name(names[0]), context=c) for c in (context, None)]
-        self.assertEqual(found, [200, 400])
 
         for _ in range(3):
             refused = ask(names[0], "GET", "/kv-store/key")

@@ -33,7 +33,6 @@ UNUSED: tuple[tuple[dict[str, str], str, str], ...] = (
     (CLUSTER | EARLY | REDIS | LOCAL, "KVS_REDIS_COMMIT_MS", "not the primary"),
     (CPU | {"KVS_REDIS_SCRIPTS": "0"}, "KVS_SCRIPT_CPU_S", "turns scripts off"),
     ({"KVS_LINK_PROXY": "proxy.example:3128"}, "KVS_LINK_PROXY", "without KVS_LINK"),
-    ({"KVS_OPEN_UNTIL_AUTH": "1"}, "KVS_OPEN_UNTIL_AUTH", "without KVS_AUTH_FILE"),
     (
         {"KVS_LOG_REQUESTS": "1", "KVS_LOG_LEVEL": "warn"},
         "KVS_LOG_REQUESTS",

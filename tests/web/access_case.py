@@ -7,7 +7,14 @@ from typing import Any
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.web.fakes import FakeOperations, RawClient, Received, gate_of, match_of
+from tests.web.fakes import (
+    FakeOperations,
+    RawClient,
+    Received,
+    gate_of,
+    match_of,
+    no_link,
+)
 from twisted_kvs.core.auth.access_tokens import AccessToken, decode_header, encode_token
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.limits.admission import PortState
@@ -64,6 +71,7 @@ class AccessCase(SynchronousTestCase):
             client_gate=ClientGate(
                 lambda header: decode_header(header, [SECRET]),
                 wall_us=lambda: NOW_S * 10**6,
+                decode_link=no_link,
             ),
             reactor=clock,
             origins=self.origins,

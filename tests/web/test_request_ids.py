@@ -6,7 +6,7 @@ import json
 
 from tests.simulation.cluster_case import ClusterCase
 from tests.web.access_case import JSON, NOW_S, SECRET, bearer
-from tests.web.fakes import RawClient, Received, gate_of, match_of
+from tests.web.fakes import RawClient, Received, gate_of, match_of, no_link
 from twisted_kvs.core.auth.access_tokens import decode_header
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.web.port.client_gate import ClientGate
@@ -29,14 +29,15 @@ class IdCase(ClusterCase):
         """Send a request; without a token, to a port that needs none."""
         clock, node = self.cluster.clock, self.node(at)
         gate = ClientGate(
-            lambda header: decode_header(header, [SECRET]) if token else None,
+            lambda header: decode_header(header, [SECRET]),
             wall_us=lambda: NOW_S * 10**6,
+            decode_link=no_link,
         )
         site = HttpPort(
             match_of(node, clock=clock),
             state=PortState(node.settings, clock),
             gate=gate_of(),
-            client_gate=gate,
+            client_gate=gate if token else None,
             reactor=clock,
         )
         client = RawClient.of(site)

@@ -14,7 +14,6 @@ from __future__ import annotations
 from twisted_kvs.cluster.members import Members
 
 from .configuration.options import Configuration
-from .open_cluster import may_start_open
 
 
 def unused_settings(configuration: Configuration, members: Members) -> list[str]:
@@ -70,13 +69,6 @@ def unused_settings(configuration: Configuration, members: Members) -> list[str]
             "KVS_SCRIPT_CPU_S",
             not settings.redis_scripts,
             "because KVS_REDIS_SCRIPTS turns scripts off",
-        ),
-        (
-            "KVS_OPEN_UNTIL_AUTH",
-            configuration.open_until_auth and not may_start_open(configuration),
-            "because the auth file exists, so clients need a token"
-            if configuration.auth_file
-            else "without KVS_AUTH_FILE: clients never need a token",
         ),
     )
     return [

@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
 from tests.web.bulk.bulk_case import PATH, TYPE, BulkCase, put, text
-from tests.web.fakes import FakeOperations, RawClient, gate_of, match_of
+from tests.web.fakes import FakeOperations, RawClient, gate_of, match_of, no_link
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.errors import Overloaded, StorageFull
 from twisted_kvs.core.messages.requests import WRITES_MAX
@@ -226,7 +226,7 @@ class TokenTests(SynchronousTestCase):
             match_of(FakeOperations()),
             state=PortState(Settings(), clock),
             gate=gate_of(),
-            client_gate=ClientGate(lambda _: token, wall_us=lambda: 0),
+            client_gate=ClientGate(lambda _: token, lambda: 0, no_link),
             reactor=clock,
         )
         client = RawClient.of(site)

@@ -11,6 +11,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import globalLogPublisher
 
 from tests.memory_network import MemoryTransport
+from tests.web.fakes import no_link
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.errors import Unanswered, Unauthorized
 from twisted_kvs.limits.admission import ANSWER_BYTES_MAX
@@ -337,7 +338,7 @@ class EndTests(StreamCase):
         def wall_us() -> int:
             return int(self.net.seconds() * 1e6)
 
-        self.site.client_gate = ClientGate(decode, wall_us=wall_us)
+        self.site.client_gate = ClientGate(decode, wall_us, no_link)
         watching = list(self.watchers())
         self.net.advance(20)
         for client, _ in watching:

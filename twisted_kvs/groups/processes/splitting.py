@@ -35,7 +35,6 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadConfiguration, DiskFull, StoreRefused
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.service.configuration.variables import GROUPS
-from twisted_kvs.service.open_cluster import FORMAT_WITHOUT_TOKENS, OPEN_FILE, remember
 from twisted_kvs.slots import COUNTS, WHOLE, SlotRange, slot_of_key
 from twisted_kvs.storage.early_writes import flush_log
 from twisted_kvs.storage.faults import database_files, sync_directory
@@ -124,7 +123,7 @@ def _copies_path(root: Path, groups: int) -> Path:
 
 
 def _remove_data(directory: Path) -> None:
-    names = LOG_FILE, JOURNAL_FILE, OPEN_FILE, PROGRESS_FILE, BALLAST_FILE
+    names = LOG_FILE, JOURNAL_FILE, PROGRESS_FILE, BALLAST_FILE
     others = [directory / name for name in names]
     for file in (*database_files(directory / DATABASE_FILE), *others):
         file.unlink(missing_ok=True)
@@ -332,11 +331,6 @@ class _MachineStores:
         )
 
     def _copy(self, original: _Original, on_progress: Callable[[int], None]) -> None:
-        directory = original.database.parent
-        if original.format == FORMAT_WITHOUT_TOKENS:
-            # Record that the store needs no access tokens: only its format says so, and
-            # the copying upgrades the format.
-            remember(str(directory), True)
         slot_ranges = [
             group
             for group in SlotRange.all_of(self._groups)
@@ -349,7 +343,6 @@ class _MachineStores:
             # This makes an empty store, and syncs it and its directories.
             store.acquire()
             store.release()
-            remember(str(path), (directory / OPEN_FILE).exists())
             copies.append(store.database)
 
         def place_of(key: str) -> int:

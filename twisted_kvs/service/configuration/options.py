@@ -75,7 +75,6 @@ from .variables import (
     ME_DEFAULT,
     NAMES,
     OLD_SITE,
-    OPEN_UNTIL_AUTH,
     ORDERED_KEYS,
     REDIS_ANNOUNCE,
     REDIS_LISTEN,
@@ -137,7 +136,6 @@ class Configuration:
     """The node's TLS files; None: all connections are in plain text."""
     auth_file: str | None
     """Absolute path of the file that signs access tokens; None: clients need none."""
-    open_until_auth: bool
     """Whether a cluster that never had an auth file may run without access tokens until
     it gets one."""
     origins: tuple[str, ...]
@@ -255,7 +253,6 @@ class Options(usage.Options):
             secrets=self._secrets(directory),
             tls=self._tls(),
             auth_file=None if auth_file is None else os.path.abspath(auth_file),
-            open_until_auth=self._flag(OPEN_UNTIL_AUTH),
             origins=self._origins(),
             drain_s=self._drain_s(),
             log=LogStyle(

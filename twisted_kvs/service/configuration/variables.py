@@ -196,12 +196,6 @@ LINK = Variable(
     'file from "kvs link add", the same on all nodes: makes this cluster a shop of a '
     "head office; to dial through an HTTP proxy, set KVS_LINK_PROXY (default: no link)",
 )
-OPEN_UNTIL_AUTH = Variable(
-    "open-until-auth",
-    "KVS_OPEN_UNTIL_AUTH",
-    "only for the upgrade of a cluster that has no auth file yet: start without it, "
-    "and use it as soon as it is there",
-)
 CORS_ORIGINS = Variable(
     "cors-origins",
     "KVS_CORS_ORIGINS",
@@ -254,7 +248,7 @@ VARIABLES = (
     *(DATA_BYTES_MAX, EVICTION_POLICY),
     *(LOG_FORMAT, LOG_LEVEL),
 )
-FLAGS = (OPEN_UNTIL_AUTH, SPREAD, REDIS_LOCAL, REDIS_SCRIPTS, LOG_REQUESTS)
+FLAGS = (SPREAD, REDIS_LOCAL, REDIS_SCRIPTS, LOG_REQUESTS)
 LIMITS = (
     _limit("value_bytes_max", "largest value, in bytes of UTF-8", 1, VALUE_BYTES_MAX),
     _limit(

@@ -27,12 +27,12 @@ _NONE, _KNOWN, _ADMIN, _LINK = Right.NONE, Right.KNOWN, Right.ADMIN, Right.LINK
 class ClientGate:
     """Authenticates and authorizes a client's HTTP request by its access token."""
 
-    _decode: Callable[[bytes], AccessToken | None]
+    _decode: Callable[[bytes], AccessToken]
     """Returns the access token in an ``Authorization`` header, even an expired one, or
-    raises ``Unauthorized``.  Returns None if clients need no token."""
+    raises ``Unauthorized``."""
     _wall_us: Callable[[], int]
     """Wall clock in microseconds since the epoch."""
-    _decode_link: Callable[[bytes], LinkToken | None] = lambda _: None
+    _decode_link: Callable[[bytes], LinkToken]
     """The same as ``_decode``, for the token of a link."""
 
     def check(self, request: HttpRequest) -> None:
@@ -52,13 +52,11 @@ class ClientGate:
             return
         header = request.headers.get(b"authorization", b"")
         if right is _LINK:
-            if link_token := self._decode_link(header):
-                self._check_expiry(link_token.sub, link_token.exp)
-                request.link_token = link_token
+            link_token = self._decode_link(header)
+            self._check_expiry(link_token.sub, link_token.exp)
+            request.link_token = link_token
             return
         token = self._decode(header)
-        if token is None:
-            return
         self._check_expiry(token.name, token.expires_s)
         request.token = token
         if right is _KNOWN:
@@ -80,9 +78,7 @@ class ClientGate:
             token = self._decode(request.headers.get(b"authorization", b""))
         except Unauthorized:
             return False
-        return not token or (
-            token.reads_all and token.expires_s * 1e6 > self._wall_us()
-        )
+        return token.reads_all and token.expires_s * 1e6 > self._wall_us()
 
 
 def check_writes(token: AccessToken, writes: Sequence[Write]) -> None:
