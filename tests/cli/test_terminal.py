@@ -11,8 +11,8 @@ from typing import TextIO
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.client.memory import MemoryClient, World
+from twisted_kvs.cli import progress
 from twisted_kvs.cli.main import main
-from twisted_kvs.cli.transfer import progress
 from twisted_kvs.client import Client
 
 HOSTILE = "ü\x1b]0;title\x07\x9b2J\x7f\u202e\r."

@@ -9,13 +9,13 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.client.memory import MemoryClient, World
 from tests.selection import slow
+from twisted_kvs.cli.progress import Progress
 from twisted_kvs.cli.transfer.live import audit, following
 from twisted_kvs.cli.transfer.live.cluster_store import ClusterStore
 from twisted_kvs.cli.transfer.live.comparison import Comparison
 from twisted_kvs.cli.transfer.live.following import Follower
 from twisted_kvs.cli.transfer.live.verification import Verification
 from twisted_kvs.cli.transfer.loads.migration import Migration
-from twisted_kvs.cli.transfer.progress import Progress
 from twisted_kvs.cli.transfer.redis_connection import Words
 from twisted_kvs.cli.transfer.stores import RecentChanges
 from twisted_kvs.client import Client

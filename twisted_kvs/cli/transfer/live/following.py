@@ -23,7 +23,6 @@ from attrs import define
 from twisted_kvs import clock
 from twisted_kvs.cli.transfer.libraries import library_changes
 from twisted_kvs.cli.transfer.loads.migration import NAMED_MAX, LeftOut, Migration
-from twisted_kvs.cli.transfer.progress import Progress
 from twisted_kvs.cli.transfer.stores import Key, Store
 from twisted_kvs.core.errors import BadRequest, KVSError
 from twisted_kvs.core.formats.functions import Library
@@ -41,6 +40,7 @@ from .comparison import (
     groups_hash,
 )
 from .key_reader import KeyChanged, KeyRefused, Repairs, checked
+from .progress import ProgressApi
 
 POLL_S = 0.1
 """How often an idle follower asks for changes."""
@@ -89,7 +89,7 @@ class Follower:
     _comparison: Comparison
     _database: int | None
     """The only database to copy; None copies all."""
-    _progress: Progress
+    _progress: ProgressApi
     _migration: Migration
     """Warns of the keys that are left out."""
     _now: Callable[[], float] = clock.seconds

@@ -17,7 +17,6 @@ from typing import NamedTuple
 from attrs import define
 
 from twisted_kvs import clock
-from twisted_kvs.cli.transfer.progress import Progress
 from twisted_kvs.cli.transfer.stores import Key
 from twisted_kvs.core.errors import Unanswered
 
@@ -31,6 +30,7 @@ from .comparison import (
     Verdict,
 )
 from .following import READY_S
+from .progress import ProgressApi
 
 RECHECK_S, RECHECK_MAX_S = 3.0, 60.0
 """For how long keys that differ are compared again; longer if they are large."""
@@ -55,7 +55,7 @@ class Verification:
     """One comparison of all keys; it writes nothing."""
 
     _comparison: Comparison
-    _progress: Progress
+    _progress: ProgressApi
     _now: Callable[[], float] = clock.seconds
     _sleep: Callable[[float], object] = time.sleep
 

@@ -7,7 +7,7 @@ from io import BytesIO, TextIOWrapper
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.cli.transfer.progress import Progress
+from twisted_kvs.cli.progress import Progress
 
 PIECE = b"line\n" * 100_000
 

@@ -11,7 +11,8 @@ from collections.abc import Callable, Iterable, Iterator
 import click
 
 from twisted_kvs import clock
-from twisted_kvs.cli.terminal import echo
+
+from .terminal import echo
 
 FIRST_S = 1.0
 """The delay before progress is shown, so that a quick command shows none."""
