@@ -20,7 +20,7 @@ from .report import shown
 PROJECT = Path(__file__).parent.parent
 PAGES = PROJECT / "docs/reference/performance.md", PROJECT / "README.md"
 TEMPLATES = PROJECT / "bench/tables.md"
-RATES = PROJECT / "twisted_kvs/cli/transfer/fit/node_rates.py"
+RATES = PROJECT / "twisted_kvs/transfer/fit/node_rates.py"
 RATE_FIELDS = {
     "READS_PER_S": "redis.get_32_1:measured.per_s",
     "WRITES_PER_S": "redis.set_32_1:measured.per_s",

@@ -22,7 +22,7 @@ from bench.publish import (
     rewrite_rates,
 )
 from bench.report import Row, as_json, without
-from twisted_kvs.cli.transfer.fit import node_rates
+from twisted_kvs.transfer.fit import node_rates
 
 PERFORMANCE, README = PAGES
 PAGE = """\

@@ -12,10 +12,10 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.selection import slow
 from twisted_kvs.cli.commands.conflicts import explain
 from twisted_kvs.cli.commands.keys import key_fields
-from twisted_kvs.cli.transfer.redis_format import as_commands
 from twisted_kvs.client import backup
 from twisted_kvs.commands import collection_chunks, list_chunks
 from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.transfer.redis_format import as_commands
 
 from .memory import AsyncInMemory, InMemory, MemoryClient, TwistedInMemory, World
 

@@ -7,8 +7,8 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.cli.transfer.foreign_exports import EXPORTS
 from tests.selection import slow
+from tests.transfer.foreign_exports import EXPORTS
 from twisted_kvs.client import backup
 from twisted_kvs.commands.sequences import consumer_group, group_chunks
 from twisted_kvs.core.causality import Name

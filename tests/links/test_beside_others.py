@@ -8,11 +8,11 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.links.chain import ChainCase
 from tests.selection import slow
-from twisted_kvs.cli.transfer.live.cluster_store import ClusterStore
 from twisted_kvs.client import copying
 from twisted_kvs.core.keys.databases import NAME_BYTES_MAX
 from twisted_kvs.core.settings import MIB, Settings
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
+from twisted_kvs.transfer.live.cluster_store import ClusterStore
 
 
 class SettingsTests(ChainCase):

@@ -17,9 +17,6 @@ from tests.web.bulk.bulk_case import PATH, TYPE, put, text
 from tests.web.fakes import RawClient
 from twisted_kvs.cli.commands.backup import import_
 from twisted_kvs.cli.commands.link_unpause import unpause
-from twisted_kvs.cli.transfer.backups import files
-from twisted_kvs.cli.transfer.loads import resumed_loads
-from twisted_kvs.cli.transfer.redis_format import as_commands
 from twisted_kvs.client import backup
 from twisted_kvs.core.errors import BadRequest, ConditionFailed, OwnedByLink
 from twisted_kvs.core.keys.link_pause import CHECK, PAUSE
@@ -28,6 +25,9 @@ from twisted_kvs.links.calls.queues import Accept, Batch
 from twisted_kvs.links.ends.pauses import unpaused
 from twisted_kvs.links.ends.queues import QueueEnd
 from twisted_kvs.links.ends.store import LinkStore
+from twisted_kvs.transfer.backups import files
+from twisted_kvs.transfer.loads import resumed_loads
+from twisted_kvs.transfer.redis_format import as_commands
 
 from .import_cases import ImportCase
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import trustme
 
 from tests.certificates import write_certificate
-from tests.cli.transfer.foreign_exports import EXPORTS
+from tests.transfer.foreign_exports import EXPORTS
 from twisted_kvs.client import Client
 
 from .commands import CommandCase

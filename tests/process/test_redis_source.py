@@ -8,11 +8,11 @@ from threading import Thread
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.cli.transfer import redis_connection
-from twisted_kvs.cli.transfer.loads.migration import ImportedKey, Migration
-from twisted_kvs.cli.transfer.redis.source import read_redis
-from twisted_kvs.cli.transfer.redis_connection import RedisTls, parse_url
 from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.transfer import redis_connection
+from twisted_kvs.transfer.loads.migration import ImportedKey, Migration
+from twisted_kvs.transfer.redis.source import read_redis
+from twisted_kvs.transfer.redis_connection import RedisTls, parse_url
 
 
 def bulk(content: bytes) -> bytes:

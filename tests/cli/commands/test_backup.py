@@ -11,7 +11,11 @@ from pathlib import Path
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.cli.commands.backup import _naming_lines, arriving
-from twisted_kvs.cli.transfer.backups.files import (
+from twisted_kvs.client.connections.http1 import BODY_BYTES_MAX
+from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
+from twisted_kvs.core.errors import BadRequest, Unanswered
+from twisted_kvs.core.payload import Checkpoint, PayloadCodec
+from twisted_kvs.transfer.backups.files import (
     BackupChain,
     choose_backups,
     increment_header,
@@ -19,11 +23,7 @@ from twisted_kvs.cli.transfer.backups.files import (
     pieces_of,
     read_backup,
 )
-from twisted_kvs.cli.transfer.backups.foreign_files import describe
-from twisted_kvs.client.connections.http1 import BODY_BYTES_MAX
-from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
-from twisted_kvs.core.errors import BadRequest, Unanswered
-from twisted_kvs.core.payload import Checkpoint, PayloadCodec
+from twisted_kvs.transfer.backups.foreign_files import describe
 
 RESET = '{"type":"reset"}'
 

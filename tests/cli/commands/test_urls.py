@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.cli.machines import CommandsCase
-from twisted_kvs.cli.transfer.redis_connection import parse_url
+from twisted_kvs.transfer.redis_connection import parse_url
 
 
 class UrlTests(CommandsCase):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from twisted_kvs.cli.transfer.backups.index import SKIPPED, indexed
+from twisted_kvs.transfer.backups.index import SKIPPED, indexed
 
 from .bulk_case import BulkCase, line_of, put, text
 
