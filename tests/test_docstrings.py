@@ -122,7 +122,7 @@ class DocstringTests(SynchronousTestCase):
             *("NoSuchTests", f"NoSuchTests.{here}", "deploy/nothing.sh"),
         ):
             self.assertEqual(list(missing_names(f"``{wrong}``")), [wrong])
-        elsewhere = f"``{here}`` in ``tests/test_timer.py``"
+        elsewhere = f"``{here}`` in ``tests/runtime/test_timer.py``"
         self.assertEqual(list(missing_names(elsewhere)), [here])
 
     def test_examples_print_what_they_show(self) -> None:

@@ -10,9 +10,9 @@ from click.testing import CliRunner, Result
 
 from tests.client.memory import MemoryClient, World
 from tests.groups.machines import ListeningNetwork, Machine, MachinesCase
-from twisted_kvs import clock
 from twisted_kvs.cli.main import main
 from twisted_kvs.client import Client
+from twisted_kvs.runtime import clock
 
 
 class _WaitingNetwork(ListeningNetwork):

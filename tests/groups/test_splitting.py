@@ -21,11 +21,11 @@ from tests.releases.make_store import NAMES
 from tests.selection import slow
 from tests.storage.commits import NAME, B, Commits, fields, version
 from tests.storage.sqlite.closed_stores import run_sql
-from twisted_kvs import clock
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadConfiguration, DiskFull, KVSError, StoreRefused
 from twisted_kvs.groups.processes.splitting import directory_of, prepare
+from twisted_kvs.runtime import clock
 from twisted_kvs.service.configuration.options import directory_name
 from twisted_kvs.slots import SlotRange
 from twisted_kvs.storage.journal import JournalRecord, encode_record

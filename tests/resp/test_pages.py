@@ -15,7 +15,6 @@ from tests.resp.pages_case import (
     draw_command,
 )
 from tests.selection import slow
-from twisted_kvs.cluster import slices
 from twisted_kvs.commands import meter
 from twisted_kvs.commands.keyspace import keyspace
 from twisted_kvs.core.crdt.contents import ValueKind, content_of
@@ -27,6 +26,7 @@ from twisted_kvs.core.pages.paths import is_full, pages_of
 from twisted_kvs.core.pages.tree import PageTree
 from twisted_kvs.core.settings import PageSize
 from twisted_kvs.lua.process import LuaProcess
+from twisted_kvs.runtime import slices
 from twisted_kvs.simulation.world.redis_client import RefusedCommand, encode_command
 
 

@@ -16,8 +16,6 @@ from types import FrameType
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
-from twisted_kvs.cluster.slices import Slices
-from twisted_kvs.cluster.turn_budget import TurnBudget
 from twisted_kvs.commands import command, meter
 from twisted_kvs.commands.command import Trait
 from twisted_kvs.commands.families import geo, items
@@ -36,6 +34,8 @@ from twisted_kvs.resp.commands.introspection import SUBCOMMANDS
 from twisted_kvs.resp.commands.table import COMMANDS
 from twisted_kvs.resp.running import interpreter, pipeline
 from twisted_kvs.resp.subscriptions import tracking
+from twisted_kvs.runtime.slices import Slices
+from twisted_kvs.runtime.turn_budget import TurnBudget
 from twisted_kvs.simulation.world.clocks import ProcessClock
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 from twisted_kvs.simulation.world.disk import SimulatedDisk

@@ -13,7 +13,6 @@ from twisted.python.failure import Failure
 from tests.storage.manual import ManualStorage
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.protocol import CommonProtocol
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector
 from twisted_kvs.core.cluster.view import ReplicaCount, View
 from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
@@ -33,6 +32,7 @@ from twisted_kvs.replication.messaging.polls import Polls
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.committer import Committer
 
 SETTINGS = Settings(delta_part_versions_max=2, fold_versions=1, value_bytes_max=64)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 
 import click
 
-from twisted_kvs import clock
+from twisted_kvs.runtime import clock
 
 from .terminal import echo
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from copy import copy
 from typing import Generic, Self, TypeVar
 
-from twisted_kvs import clock
+from twisted_kvs.runtime import clock
 
 from .arguments import Duration, env_variable, seconds, whole_number
 from .connections.nodes import Nodes, parse_nodes

@@ -16,8 +16,7 @@ from collections.abc import Container, Iterable, Sequence
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.cluster.round_trip import RoundTrip
 from twisted_kvs.core.messages.options import WHOLE_CLUSTER
-
-from .runtime import Runtime
+from twisted_kvs.runtime.environment import Runtime
 
 ROUND_TRIP_MAX_S = 0.3
 """Each round trip to a peer extends a time limit by at most this many seconds."""

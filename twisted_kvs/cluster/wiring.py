@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.metrics import Parts
+from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.committer import Committer
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 
 from .members import Members, Seeds
 from .protocol import CommonProtocol
-from .runtime import Runtime
 from .view_changes import ViewChanges
 
 

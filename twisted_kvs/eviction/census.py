@@ -16,15 +16,15 @@ from collections.abc import Iterator
 
 from attrs import define
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.crdt.field_ttls import key_expiry
 from twisted_kvs.core.gc.usage import readable_bytes, value_bytes
 from twisted_kvs.core.keys.rows import head_of
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import visible
+from twisted_kvs.runtime.environment import Runtime
+from twisted_kvs.runtime.timer import Timer
 from twisted_kvs.storage.api import VersionSummary, is_full, limit_to_one_query
 from twisted_kvs.storage.sqlite.store import SqliteStorage
-from twisted_kvs.timer import Timer
 
 from .victims import Victims
 

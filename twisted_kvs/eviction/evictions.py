@@ -36,7 +36,6 @@ from collections.abc import Mapping
 from attrs import define
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, leq
 from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.replica.operations.eviction import (
@@ -49,6 +48,7 @@ from twisted_kvs.core.versions import Antichain, Version, visible
 from twisted_kvs.replication.compaction.backpressure import Backpressure
 from twisted_kvs.replication.compaction.compactor import Compactor
 from twisted_kvs.replication.own_standing import OwnStanding
+from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.committer import Committer
 
 from .read_sharing import ReadSharing

@@ -37,7 +37,6 @@ from operator import attrgetter
 from attrs import define
 from twisted.logger import Logger
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.crdt.contents import content_of, is_paged, kind_of
 from twisted_kvs.core.crdt.field_ttls import key_expiry
 from twisted_kvs.core.crdt.sequences.consumer_groups import cursors_of
@@ -51,9 +50,10 @@ from twisted_kvs.metrics import Metric, counter, gauge
 from twisted_kvs.replication.compaction.absence import AbsenceCompaction
 from twisted_kvs.replication.compaction.compactor import Compactor
 from twisted_kvs.replication.compaction.row_sweeper import RowSweeper
+from twisted_kvs.runtime.environment import Runtime
+from twisted_kvs.runtime.timer import Timer
 from twisted_kvs.storage.api import VersionSummary
 from twisted_kvs.storage.committer import Committer
-from twisted_kvs.timer import Timer
 
 from .capacity import DISK_FULL, Capacity
 from .evictions import Evictions

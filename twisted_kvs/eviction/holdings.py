@@ -16,12 +16,12 @@ from itertools import takewhile
 
 from attrs import define
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.gc.usage import readable_bytes, value_bytes
 from twisted_kvs.core.keys.rows import head_of, rows_of, rows_with_prefix
 from twisted_kvs.core.messages.quotas import Holding
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import visible
+from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.api import VersionSummary, is_full, limit_to_one_query
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 

@@ -31,11 +31,11 @@ from enum import IntEnum
 
 from attrs import Factory, define
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.errors import CapReached
 from twisted_kvs.core.messages.quotas import Holding, Quota, ShopUsage, UsageQuestion
 from twisted_kvs.core.pages.tree import NotReady
-from twisted_kvs.timer import Timer
+from twisted_kvs.runtime.environment import Runtime
+from twisted_kvs.runtime.timer import Timer
 
 from .holdings import Holdings
 

@@ -35,7 +35,6 @@ from dataclasses import dataclass, field
 from twisted.internet.defer import ensureDeferred
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Actor, Name
 from twisted_kvs.core.errors import PeerError
 from twisted_kvs.core.messages.peer import READS_SENT_MAX, Hello, HelloAnswer
@@ -43,6 +42,7 @@ from twisted_kvs.core.replica.records.recent_reads import ReadTimes
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.runtime.environment import Runtime
 
 READS_ARRIVE_S = 1.5
 """After a partition, a returning replica reports its reads within this time."""

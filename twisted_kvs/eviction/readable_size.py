@@ -15,9 +15,9 @@ from collections.abc import Callable
 
 from attrs import define
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.compaction.row_sweeper import RowSweeper
+from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.api import END, Expiry, is_full
 from twisted_kvs.storage.committer import Committer
 from twisted_kvs.storage.sqlite.store import SqliteStorage

@@ -29,12 +29,12 @@ from typing import NamedTuple
 from attrs import define
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.errors import CapReached
 from twisted_kvs.core.messages.peer import Cap
 from twisted_kvs.core.pages.tree import NotReady
 from twisted_kvs.core.settings import NO_EVICTION
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.committer import Committer
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 

@@ -23,7 +23,6 @@ from collections.abc import Iterator
 
 from attrs import define
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Actor
 from twisted_kvs.core.crdt.field_ttls import key_expiry
 from twisted_kvs.core.keys.rows import RECEIPTS, ROWS, head_of, is_internal, outside
@@ -31,6 +30,7 @@ from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.replica.records.recent_reads import RecentReads
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Version, visible
+from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.api import (
     END,
     OUTLINES_MAX,

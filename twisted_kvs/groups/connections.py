@@ -36,8 +36,8 @@ from twisted_kvs.core.errors import (
     error_of,
 )
 from twisted_kvs.core.settings import MIB
+from twisted_kvs.runtime.timer import Timer
 from twisted_kvs.slots import SlotRange
-from twisted_kvs.timer import Timer
 
 LATE_S = 1.0
 """A call that has waited this long is refused: its client may have given up, and

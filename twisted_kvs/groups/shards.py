@@ -29,7 +29,7 @@ from twisted_kvs.resp.topology.master import (
     Master,
 )
 from twisted_kvs.resp.topology.shards import Shard, Shards
-from twisted_kvs.timer import Timer
+from twisted_kvs.runtime.timer import Timer
 
 from .catalogs import spread_libraries
 from .connections import GroupConnections, Procedure, gather

@@ -16,7 +16,8 @@ from collections.abc import Callable, Sequence
 from msgspec import Struct
 from twisted.internet.interfaces import IReactorTime
 
-from ..timer import Timer
+from twisted_kvs.runtime.timer import Timer
+
 from .outbox import Outbox, reading_limit_s
 
 POLL_S = 0.05

@@ -32,7 +32,6 @@ import msgspec
 from attrs import define
 from msgspec.structs import replace
 
-from twisted_kvs.cluster.turn_budget import TurnBudget
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.errors import (
     BadConfiguration,
@@ -45,6 +44,7 @@ from twisted_kvs.core.errors import (
 from twisted_kvs.core.keys.link_rules import MESSAGE_BYTES_MAX, Rule
 from twisted_kvs.core.messages.results import Watched
 from twisted_kvs.limits.admission import BoundedCounter
+from twisted_kvs.runtime.turn_budget import TurnBudget
 from twisted_kvs.service.auth_file import AuthFile
 from twisted_kvs.web.api import Answer, Stream
 from twisted_kvs.web.link_api import GZIP

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from twisted.internet.interfaces import IReactorTime
 
 from twisted_kvs.core.errors import PeerError, PeerTimedOut, PeerUnreachable
-from twisted_kvs.timer import Timer
+from twisted_kvs.runtime.timer import Timer
 
 
 class Alarm:

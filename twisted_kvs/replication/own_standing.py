@@ -50,7 +50,6 @@ from twisted.internet.defer import Deferred, DeferredQueue, succeed
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import RESTART_S, Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.view_changes import ViewChange
 from twisted_kvs.core.causality import Name, VersionVector, actor_name, lacking, leq
 from twisted_kvs.core.messages.peer import Standing
@@ -63,9 +62,10 @@ from twisted_kvs.core.messages.results import (
 )
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.metrics import Metric, gauge
+from twisted_kvs.runtime.environment import Runtime
+from twisted_kvs.runtime.timer import Timer
+from twisted_kvs.runtime.waiters import Waiters
 from twisted_kvs.storage.committer import Committer
-from twisted_kvs.timer import Timer
-from twisted_kvs.waiters import Waiters
 
 from .replica_set import ReplicaSet
 

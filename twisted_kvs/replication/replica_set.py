@@ -45,7 +45,6 @@ from collections.abc import Iterator
 from attrs import define
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Moment, Runtime
 from twisted_kvs.core.causality import (
     Dot,
     Name,
@@ -60,6 +59,7 @@ from twisted_kvs.core.messages.peer import (
 )
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.metrics import Metric, WriteAges, gauge
+from twisted_kvs.runtime.environment import Moment, Runtime
 from twisted_kvs.storage.committer import Committer
 
 from .peer_state import PeerState

@@ -39,7 +39,6 @@ from typing import NamedTuple
 
 from attrs import define
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import (
     EMPTY,
     Dot,
@@ -55,6 +54,7 @@ from twisted_kvs.core.messages.peer import PushAnswer
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.versions import Version
+from twisted_kvs.runtime.environment import Runtime
 
 from .replica_set import ReplicaSet
 

@@ -10,9 +10,9 @@ from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 from twisted.python.failure import Failure
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.errors import Overloaded
-from twisted_kvs.waiters import Waiters
+from twisted_kvs.runtime.environment import Runtime
+from twisted_kvs.runtime.waiters import Waiters
 
 _T = TypeVar("_T")
 

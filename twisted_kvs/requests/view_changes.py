@@ -14,7 +14,6 @@ from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 from twisted.internet.defer import ensureDeferred, gatherResults
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.view_changes import ViewChange, ViewChanges
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.cluster.view import View
@@ -41,6 +40,7 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.messaging.answerers import Answerers, Asker
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.own_standing import OwnStanding
+from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.committer import Committer
 
 

@@ -65,7 +65,7 @@ from twisted.python.failure import Failure
 from twisted_kvs.core.errors import CommitsMissing, KVSError, StoreRefused
 from twisted_kvs.core.release import RELEASE
 from twisted_kvs.core.replica.state import ReplicaState
-from twisted_kvs.timer import Timer
+from twisted_kvs.runtime.timer import Timer
 
 from .announcing import show_endpoint
 from .configuration.options import Configuration

@@ -10,7 +10,7 @@ from twisted.application.service import Service
 from twisted.internet.interfaces import IReactorTime
 
 from twisted_kvs.metrics import Metric, gauge
-from twisted_kvs.timer import Timer
+from twisted_kvs.runtime.timer import Timer
 
 
 class TurnProbe(Service):

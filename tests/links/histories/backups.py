@@ -16,10 +16,10 @@ from twisted.python.failure import Failure
 from twisted.python.monkey import MonkeyPatcher
 
 from tests.links.chain import Chain, Cluster
-from twisted_kvs import clock
 from twisted_kvs.cli.main import main
 from twisted_kvs.client import Client
 from twisted_kvs.client.blocking import BlockingConnection
+from twisted_kvs.runtime import clock
 
 
 class Killed(BaseException):

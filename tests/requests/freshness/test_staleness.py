@@ -9,11 +9,11 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.cluster.runtime import Moment
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.options import Attempt, RequestOptions
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.requests.freshness.staleness import StalenessBound
+from twisted_kvs.runtime.environment import Moment
 
 Fake: Any = SimpleNamespace
 

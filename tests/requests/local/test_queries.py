@@ -12,7 +12,6 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Actor, Dot, Name
 from twisted_kvs.core.messages.options import NO_OPTIONS, ReadOptions, RequestOptions
 from twisted_kvs.core.messages.requests import Operation, Selection, Write
@@ -22,6 +21,7 @@ from twisted_kvs.core.values import Binary, pack
 from twisted_kvs.requests.feed.waiters import PAUSE_MAX_S, FeedWaiters
 from twisted_kvs.requests.in_flight import InFlight
 from twisted_kvs.requests.local.listing_throttle import TIME_RATIO, ListingThrottle
+from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Answer
 

@@ -9,13 +9,13 @@ from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from tests.simulation.excuses.excuse_case import ExcuseCase
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Moment, Runtime
 from twisted_kvs.core.crdt import join
 from twisted_kvs.core.gc import compaction
 from twisted_kvs.core.replica import replica
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.runtime.environment import Moment, Runtime
 from twisted_kvs.simulation.checks.crdts import COUNTER, HASH
 from twisted_kvs.simulation.checks.stability import StabilityChecks
 from twisted_kvs.simulation.excuses.events import Cause

@@ -71,7 +71,7 @@ MUTATIONS = (
         "R25",
         "what a peer had counts from when this node covers it",
         "return self.of(peer).acknowledged.until(self._replica.durable.vv)",
-        "from twisted_kvs.cluster.runtime import NEVER\n"
+        "from twisted_kvs.runtime.environment import NEVER\n"
         "        known = self.of(peer).acknowledged.until(self._replica.durable.vv)\n"
         "        return NEVER if known == NEVER else self._runtime.moment()",
         History(

@@ -93,7 +93,7 @@ MUTATIONS = (
         "a turn has time for any amount of work",
         "self._now() - self._began_at <= TURN_BUDGET_S",
         "True",
-        "tests.test_turn_budget.TurnBudgetTests.test_work_waits_for_the_next_turn",
+        "tests.runtime.test_turn_budget.TurnBudgetTests.test_work_waits_for_the_next_turn",
     ),
     Mutation(
         "R57",

@@ -33,9 +33,9 @@ from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twisted_kvs.clock import seconds
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.core.settings import MIB
+from twisted_kvs.runtime.clock import seconds
 from twisted_kvs.service.configuration.variables import GROUPS, SECRET
 from twisted_kvs.service.lifecycle import HURRIED, STOP_S, log_start
 from twisted_kvs.service.log.formats import emit_json

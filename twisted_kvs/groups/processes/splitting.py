@@ -29,11 +29,11 @@ from typing import NamedTuple
 
 from twisted.logger import Logger
 
-from twisted_kvs import clock
 from twisted_kvs.core.auth.secrets import Secrets
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadConfiguration, DiskFull, StoreRefused
 from twisted_kvs.core.settings import MIB
+from twisted_kvs.runtime import clock
 from twisted_kvs.service.configuration.variables import GROUPS
 from twisted_kvs.slots import COUNTS, WHOLE, SlotRange, slot_of_key
 from twisted_kvs.storage.early_writes import flush_log

@@ -18,9 +18,9 @@ from typing import Any, NamedTuple
 
 from twisted.logger import Logger
 
-from twisted_kvs.clock import seconds
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.metrics import Metric, gauge
+from twisted_kvs.runtime.clock import seconds
 from twisted_kvs.text import repaired_pem
 
 RETRY_S = 1.0

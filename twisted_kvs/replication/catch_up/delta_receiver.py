@@ -38,7 +38,6 @@ from dataclasses import dataclass
 from twisted.internet.defer import ensureDeferred
 from twisted.logger import Logger
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import (
     Name,
 )
@@ -61,6 +60,7 @@ from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.messaging.polls import Polls
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.committer import Committer
 
 from .delta_sender import EXPIRED

@@ -42,7 +42,6 @@ from msgspec.structs import replace
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import (
     EMPTY,
     Name,
@@ -71,6 +70,7 @@ from twisted_kvs.replication.messaging.site_routes import (
 )
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.api import START, Cursor, SnapshotLost
 from twisted_kvs.storage.sqlite.snapshot import SqliteSnapshot
 from twisted_kvs.storage.sqlite.store import SqliteStorage

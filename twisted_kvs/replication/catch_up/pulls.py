@@ -28,7 +28,6 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import (
     Name,
     join,
@@ -49,8 +48,9 @@ from twisted_kvs.replication.messaging.site_routes import (
 )
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.runtime.environment import Runtime
+from twisted_kvs.runtime.waiters import Waiters
 from twisted_kvs.storage.committer import Committer
-from twisted_kvs.waiters import Waiters
 
 from .delta_receiver import DeltaReceiver
 

@@ -38,7 +38,6 @@ from twisted.internet.defer import ensureDeferred
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.view_changes import ViewChanges
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.cluster.view import View
@@ -53,6 +52,7 @@ from twisted_kvs.core.messages.peer import (
 )
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.own_standing import OwnStanding
+from twisted_kvs.runtime.environment import Runtime
 
 RETRY_S = 1.0
 """The pause before the next attempt to join, after all seeds were asked in vain."""

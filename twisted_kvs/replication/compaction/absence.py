@@ -43,7 +43,6 @@ from attrs import define
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, Name, VersionVector, actor_name, join, leq
 from twisted_kvs.core.freed import FREED_BYTES_MIN
 from twisted_kvs.core.gc.key_filter import add_key
@@ -61,6 +60,7 @@ from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import SEAL_TS, Version, has_eviction, is_freed_early
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.api import END, Expiry, VersionSummary, versions_between
 from twisted_kvs.storage.committer import Committer
 from twisted_kvs.storage.sqlite.store import SqliteStorage

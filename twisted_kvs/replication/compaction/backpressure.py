@@ -19,10 +19,10 @@ from __future__ import annotations
 from attrs import define
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.runtime.environment import Runtime
 
 LAG_MAX, STALLED_S = 2000, 10.0
 """Deletes wait for a replica with a full disk if it lacks more than ``LAG_MAX`` writes.

@@ -47,7 +47,6 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import (
     COUNTER_MAX,
     EMPTY,
@@ -72,6 +71,7 @@ from twisted_kvs.metrics import Metric, counter, gauge
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.api import START, Expiry
 from twisted_kvs.storage.committer import Committer
 from twisted_kvs.storage.sqlite.store import SqliteStorage

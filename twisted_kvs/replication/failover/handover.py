@@ -48,7 +48,6 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector, leq, meet
 from twisted_kvs.core.messages.peer import (
     Committed,
@@ -63,6 +62,7 @@ from twisted_kvs.replication.messaging.probes import Probes
 from twisted_kvs.replication.places import BACK, awaits_failback, falls_behind
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.committer import Committer
 
 from .successors import Successors

@@ -13,7 +13,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import (
     Name,
 )
@@ -37,6 +36,7 @@ from twisted_kvs.replication.messaging.site_routes import crosses_sites
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.pushes.large_values import LargeValues
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.runtime.environment import Runtime
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

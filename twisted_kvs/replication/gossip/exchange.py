@@ -36,7 +36,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.cluster.view import View
 from twisted_kvs.core.messages.peer import (
@@ -51,6 +50,7 @@ from twisted_kvs.core.messages.peer import (
 from twisted_kvs.metrics import Outcome
 from twisted_kvs.replication.messaging.answerers import Answerers
 from twisted_kvs.replication.messaging.messenger import Messenger
+from twisted_kvs.runtime.environment import Runtime
 
 from .deltas import GossipDeltas
 from .routes import GossipRoutes

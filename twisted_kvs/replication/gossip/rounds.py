@@ -16,7 +16,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import (
     leq,
 )
@@ -27,6 +26,7 @@ from twisted_kvs.replication.messaging.site_routes import (
     detours,
 )
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.runtime.environment import Runtime
 
 from .running import Exchanges
 

@@ -17,7 +17,6 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import (
     Name,
 )
@@ -34,7 +33,8 @@ from twisted_kvs.replication.messaging.site_routes import (
     IdleRemotePeers,
 )
 from twisted_kvs.replication.own_standing import ExchangeRequest, OwnStanding
-from twisted_kvs.waiters import Waiters
+from twisted_kvs.runtime.environment import Runtime
+from twisted_kvs.runtime.waiters import Waiters
 
 from .exchange import Gossip
 

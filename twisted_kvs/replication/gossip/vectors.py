@@ -20,7 +20,6 @@ from typing import NamedTuple
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Moment, Runtime
 from twisted_kvs.cluster.view_changes import ViewChanges
 from twisted_kvs.core.causality import (
     Name,
@@ -41,6 +40,7 @@ from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.messaging.peer_problems import PeerProblems
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.runtime.environment import Moment, Runtime
 from twisted_kvs.storage.committer import Committer
 
 

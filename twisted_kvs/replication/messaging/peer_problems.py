@@ -6,9 +6,9 @@ import math
 
 from twisted.logger import Logger
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import KVSError
+from twisted_kvs.runtime.environment import Runtime
 
 
 class PeerProblems:

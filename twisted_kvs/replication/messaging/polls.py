@@ -34,7 +34,6 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import PeerError, PeerTimedOut
 from twisted_kvs.core.messages.peer import (
@@ -47,6 +46,7 @@ from twisted_kvs.core.messages.peer import (
     PullAnswer,
     Refused,
 )
+from twisted_kvs.runtime.environment import Runtime
 
 from .answerers import Answerers
 from .messenger import Messenger

@@ -13,10 +13,10 @@ from __future__ import annotations
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.logger import Logger
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import PeerError
 from twisted_kvs.core.messages.peer import Hello, HelloAnswer, PeerAnswer, PeerRequest
+from twisted_kvs.runtime.environment import Runtime
 
 from .messenger import Messenger
 

@@ -37,11 +37,11 @@ from twisted.internet.defer import ensureDeferred, gatherResults
 from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, join, leq
 from twisted_kvs.core.messages.peer import Delta, Hello, Standing
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.runtime.environment import Runtime
 
 from .messenger import Messenger
 from .probes import Probes

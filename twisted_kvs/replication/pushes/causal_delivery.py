@@ -31,11 +31,11 @@ from collections.abc import AsyncIterator, Sequence
 
 from twisted.internet.task import deferLater
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import VersionVector, including, leq
 from twisted_kvs.core.gc.bulk_seals import first_counter
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Version
+from twisted_kvs.runtime.environment import Runtime
 
 POLL_S = 0.01
 """How often a push that is held back checks whether the writes before it have come."""

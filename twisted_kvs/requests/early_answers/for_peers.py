@@ -16,8 +16,8 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.messages.peer import HelloAnswer, PullAnswer
+from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.committer import Committer
 
 from .at_primary import EarlyAnswers

@@ -16,7 +16,6 @@ from contextlib import suppress
 import msgspec
 from attrs import define
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.meter import RunLater, RunLong
 from twisted_kvs.core.causality import join
 from twisted_kvs.core.errors import Overloaded, StorageFull
@@ -31,6 +30,7 @@ from twisted_kvs.requests.local.durable_reads import DurableReads
 from twisted_kvs.requests.local.queries import LocalQueries
 from twisted_kvs.requests.read_state import APPLIED, UNCHANGED
 from twisted_kvs.requests.request import TOO_BUSY, KeyRequest, Postponed
+from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.committer import Committer
 
 

@@ -40,7 +40,6 @@ from msgspec import Struct
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, ensureDeferred, succeed
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import Sites
 from twisted_kvs.core.causality import Name, VersionVector, join, leq
 from twisted_kvs.core.errors import KVSError
@@ -50,6 +49,7 @@ from twisted_kvs.core.messages.results import Rejected, Result, WriteOutcome
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.runtime.environment import Runtime
 
 from .at_primary import EarlyAnswers
 from .unsettled import UnsettledWrites

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from attrs import define
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import VersionVector, leq
 from twisted_kvs.core.formats.wire import WireVector
 from twisted_kvs.core.messages.forwards import DirectAnswer, DirectRead
@@ -26,6 +25,7 @@ from twisted_kvs.requests.read_state import (
     Declined,
     ReadState,
 )
+from twisted_kvs.runtime.environment import Runtime
 
 from .at_primary import EarlyAnswers
 from .unsettled import UnsettledWrites

@@ -35,12 +35,12 @@ from dataclasses import dataclass
 
 from twisted.logger import Logger
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, VersionVector, join, leq
 from twisted_kvs.core.errors import WritesLost
 from twisted_kvs.core.formats.wire import WireVector
 from twisted_kvs.core.messages.results import Rejected, Replied, Result, WriteOutcome
 from twisted_kvs.metrics import Metric, counter
+from twisted_kvs.runtime.environment import Runtime
 
 
 @dataclass(eq=False, repr=False)

@@ -44,7 +44,6 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Dot, VersionVector, covers, leq
 from twisted_kvs.core.crdt.contents import content_of, has_field_ttls
 from twisted_kvs.core.crdt.field_ttls import key_expiry, unexpired
@@ -60,6 +59,7 @@ from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.unread import is_unread, may_be_renewed
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import Antichain, Version, has_crdt, visible, winner
+from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.api import START, Cursor, Expiry
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 

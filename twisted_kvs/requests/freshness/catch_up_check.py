@@ -11,12 +11,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.command import Trait
 from twisted_kvs.commands.table import traits_of
 from twisted_kvs.core.messages.requests import Operation
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.requests.request import KeyRequest, Postponed
+from twisted_kvs.runtime.environment import Runtime
 
 
 @dataclass(eq=False, repr=False)

@@ -40,7 +40,6 @@ from attrs import define
 from twisted.internet.defer import Deferred, ensureDeferred
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import (
     Actor,
     Name,
@@ -55,6 +54,7 @@ from twisted_kvs.metrics import Metric, counter
 from twisted_kvs.replication.catch_up.pulls import Pulls
 from twisted_kvs.replication.gossip.running import Exchanges
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.committer import Committer
 
 LOST_ACTORS_MAX = 4096

@@ -42,7 +42,6 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.replies import Reply
 from twisted_kvs.core.causality import Dot, covers
 from twisted_kvs.core.crdt.state import DUE_BYTES, pack_due
@@ -52,6 +51,7 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.metrics import Metric, counter
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.api import END, START, Cursor
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.tables.due_index import UNKNOWN, DueVersion

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from attrs import define
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.meter import RunLater, RunLong
 from twisted_kvs.core.errors import TooLarge, ValueDamaged
 from twisted_kvs.core.messages.options import NO_OPTIONS, RequestOptions
@@ -24,6 +23,7 @@ from twisted_kvs.requests.local.listing_throttle import ListingThrottle
 from twisted_kvs.requests.local.queries import LocalQueries
 from twisted_kvs.requests.read_state import DURABLE
 from twisted_kvs.requests.request import SEVERAL_KEYS, KeyRequest
+from twisted_kvs.runtime.environment import Runtime
 
 RELISTS_MAX = 3
 """How often a page of a listing is read again if it is stale only because pushes of new

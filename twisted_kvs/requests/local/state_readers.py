@@ -11,7 +11,6 @@ from typing import NoReturn
 
 from msgspec.structs import replace
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.meter import RunLater
 from twisted_kvs.commands.node_state.open_values import OpenValues
 from twisted_kvs.commands.node_state.step_context import Lua, NodeParts, StateReader
@@ -19,6 +18,7 @@ from twisted_kvs.core.keys.rows import head_of
 from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Antichain
+from twisted_kvs.runtime.environment import Runtime
 
 from .site_rules import SiteRules
 

@@ -41,7 +41,6 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.node_state.waiting import WaitingRoom
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import KVSError
@@ -54,6 +53,7 @@ from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.majority.keys import MajorityKeys
 from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.runtime.environment import Runtime
 
 from .blocked import BlockedClients
 

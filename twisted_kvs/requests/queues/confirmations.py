@@ -43,7 +43,6 @@ from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import VersionVector, join
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.lru_cache import LruCache
@@ -52,7 +51,8 @@ from twisted_kvs.core.messages.requests import WRITES_MAX
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.messaging.answerers import Answerers
-from twisted_kvs.timer import Timer
+from twisted_kvs.runtime.environment import Runtime
+from twisted_kvs.runtime.timer import Timer
 
 CONFIRM_S = 0.1
 """How long confirmations are collected, so that many pops share one commit."""

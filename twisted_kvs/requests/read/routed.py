@@ -11,7 +11,6 @@ from __future__ import annotations
 import msgspec
 from attrs import define
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.messages.requests import Operation
@@ -24,6 +23,7 @@ from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.requests.routing.forwarding import Forwarder
 from twisted_kvs.requests.routing.policy import RoutingPolicy
 from twisted_kvs.requests.routing.router import Router
+from twisted_kvs.runtime.environment import Runtime
 
 
 @define(eq=False, repr=False, slots=False)

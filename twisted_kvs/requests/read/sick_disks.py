@@ -40,7 +40,6 @@ from msgspec.structs import replace
 from twisted.internet.defer import ensureDeferred
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.replies import pack_reply
 from twisted_kvs.commands.steps import ALONE
 from twisted_kvs.core.causality import Name, join, leq, meet, restrict
@@ -53,6 +52,7 @@ from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.speculation import SpeculativeWrites
 from twisted_kvs.requests.request import TOO_BUSY, KeyRequest
 from twisted_kvs.requests.routing.forwarding import Forwarder
+from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.committer import Committer
 
 NO_COMPLETE_REPLICA = (

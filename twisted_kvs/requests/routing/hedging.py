@@ -15,11 +15,11 @@ from typing import Generic, TypeVar
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.python.failure import Failure
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import Overloaded, PeerError, PeerUnreachable
 from twisted_kvs.core.messages.peer import Refused
-from twisted_kvs.timer import Timer
+from twisted_kvs.runtime.environment import Runtime
+from twisted_kvs.runtime.timer import Timer
 
 _T = TypeVar("_T")
 ALL_OVERLOADED = "all replicas are overloaded; try again later"

@@ -16,7 +16,6 @@ from typing import TypeAlias
 from attrs import define
 from twisted.internet.defer import Deferred, fail
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import Sites
 from twisted_kvs.commands.replies import OK, Reply
 from twisted_kvs.core.errors import KVSError
@@ -30,6 +29,7 @@ from twisted_kvs.requests.session_past import SessionPast
 from twisted_kvs.requests.shortcuts.direct_reads import DirectReads
 from twisted_kvs.requests.write.coalescer import WriteCoalescer
 from twisted_kvs.requests.write.writes import WriteRequests
+from twisted_kvs.runtime.environment import Runtime
 
 from .shared_requests import HasLeft, Part, SharedRequests, postpone_always
 

@@ -39,13 +39,13 @@ from msgspec import Struct
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.replies import Reply
 from twisted_kvs.core.errors import CapReached, ScriptBusy, ValueDamaged
 from twisted_kvs.core.messages.requests import WRITES_MAX
 from twisted_kvs.requests.request import ClientLeft
 from twisted_kvs.requests.steps.sending import SHARED_BYTES_MAX
 from twisted_kvs.requests.write.coalescer import LONG_WAIT_S, WriteCoalescer
+from twisted_kvs.runtime.environment import Runtime
 
 FEW_PARTS, UNSHARED_MAX = 2, 16
 """A request with at most ``FEW_PARTS`` parts shows that few clients are active.  Then

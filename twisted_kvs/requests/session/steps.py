@@ -16,7 +16,6 @@ from typing import cast
 from attrs import define
 from twisted.internet.defer import Deferred, ensureDeferred, fail
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.replies import Reply, unpack_in_slices, unpack_reply
 from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.messages.forwards import DirectAnswer
@@ -32,6 +31,7 @@ from twisted_kvs.requests.steps.routes import StepRoutes
 from twisted_kvs.requests.steps.sending import Routing, StepBatch
 from twisted_kvs.requests.steps.step_requests import StepRequests
 from twisted_kvs.requests.write.coalescer import WriteCoalescer
+from twisted_kvs.runtime.environment import Runtime
 
 from .shared_requests import (
     Done,

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.meter import RunLater, RunLong
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.forwards import GETS_BYTES_MAX, DirectAnswer, DirectRead
@@ -24,6 +23,7 @@ from twisted_kvs.requests.door import Door
 from twisted_kvs.requests.local.queries import LocalQueries
 from twisted_kvs.requests.read_state import APPLIED, DECLINED, ReadState
 from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.runtime.environment import Runtime
 
 from .direct_reads import GET_DECLINED, LIMIT_S, NO_VALUE
 

@@ -24,9 +24,7 @@ from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import ANSWER_TRIPS
-from twisted_kvs.cluster.slices import SLICE_S, WAIT_S
 from twisted_kvs.core.causality import Name, VersionVector, actor_name
 from twisted_kvs.core.crdt.cells import STAMP_BYTES, TAG_BYTES
 from twisted_kvs.core.crdt.contents import content_of, is_paged, kind_of
@@ -52,6 +50,8 @@ from twisted_kvs.core.values import DAMAGED, merges
 from twisted_kvs.core.versions import Antichain, winner
 from twisted_kvs.replication.messaging.answerers import Answerers
 from twisted_kvs.replication.messaging.messenger import Messenger
+from twisted_kvs.runtime.environment import Runtime
+from twisted_kvs.runtime.slices import SLICE_S, WAIT_S
 from twisted_kvs.storage.api import START, Cursor
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 

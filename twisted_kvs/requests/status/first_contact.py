@@ -34,9 +34,9 @@ from itertools import filterfalse
 from attrs import define
 
 from twisted_kvs.cluster.members import RESTART_S, Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name
 from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.runtime.environment import Runtime
 
 
 @define(eq=False, repr=False, slots=False)

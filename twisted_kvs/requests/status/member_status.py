@@ -11,13 +11,13 @@ from collections.abc import Iterator
 from attrs import define
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.options import WHOLE_CLUSTER
 from twisted_kvs.metrics import Metric, gauge
 from twisted_kvs.replication.catch_up.seed_join import SeedJoin
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.runtime.environment import Runtime
 
 from .outage_trends import OutageTrends
 

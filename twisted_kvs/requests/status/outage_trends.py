@@ -17,7 +17,6 @@ from typing import NamedTuple
 from attrs import define
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, Name, leq, meet
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.eviction.readable_size import ReadableSize
@@ -25,6 +24,7 @@ from twisted_kvs.metrics import Metric, gauge
 from twisted_kvs.replication.compaction.compactor import Compactor
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.committer import Committer
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 

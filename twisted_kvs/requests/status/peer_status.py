@@ -8,12 +8,12 @@ from typing import Literal
 from attrs import define
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector, leq
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.metrics import Metric, gauge
 from twisted_kvs.replication.gossip.vectors import PeerVectors
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.runtime.environment import Runtime
 
 
 @define(eq=False, repr=False, slots=False)

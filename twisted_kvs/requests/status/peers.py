@@ -11,7 +11,6 @@ from attrs import define
 from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector, join, leq, own_writes
 from twisted_kvs.core.messages.peer import RedisAddress
 from twisted_kvs.core.replica.replica import Replica
@@ -20,6 +19,7 @@ from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.messaging.probes import Probes
 from twisted_kvs.replication.pushes.sender import Pushes
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.runtime.environment import Runtime
 
 POLL_S, POLL_MAX_S = 0.002, 0.05
 """The first and the longest pause between two checks whether enough replicas have the

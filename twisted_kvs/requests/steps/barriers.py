@@ -15,7 +15,6 @@ from contextlib import suppress
 from attrs import define
 from twisted.internet.task import deferLater
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import Sites
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.options import Placement, RequestOptions
@@ -23,6 +22,7 @@ from twisted_kvs.core.messages.results import Replied
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.requests.reads import ReadRequests
 from twisted_kvs.requests.routing.policy import RETRY_S
+from twisted_kvs.runtime.environment import Runtime
 
 
 @define(eq=False, repr=False, slots=False)

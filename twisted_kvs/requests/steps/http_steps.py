@@ -13,7 +13,6 @@ from attrs import define
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import Sites
 from twisted_kvs.commands.replies import Popped, Reply, unpack_reply
 from twisted_kvs.commands.steps import StepPlan
@@ -25,6 +24,7 @@ from twisted_kvs.requests.local.site_rules import SiteRules
 from twisted_kvs.requests.queues.confirmations import OnReplySent
 from twisted_kvs.requests.routing.forwarding import Forwarder
 from twisted_kvs.requests.routing.repeats import SENT_BACK
+from twisted_kvs.runtime.environment import Runtime
 
 from .running import StepRunner
 from .sending import Routing, StepBatch, StepSender

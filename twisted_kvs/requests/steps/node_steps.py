@@ -13,7 +13,6 @@ from typing import Any
 from attrs import define
 from msgspec.structs import replace
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import Sites
 from twisted_kvs.commands.command import Command, RedisCall
 from twisted_kvs.commands.replies import Reply, unpack_reply
@@ -24,6 +23,7 @@ from twisted_kvs.core.messages.options import WHOLE_CLUSTER
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.requests.local.site_rules import SiteRules
+from twisted_kvs.runtime.environment import Runtime
 
 from .sending import Routing
 from .step_requests import StepRequests

@@ -13,7 +13,6 @@ from contextlib import suppress
 from attrs import define
 from twisted.internet.defer import Deferred
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.table import CONFIRM
 from twisted_kvs.core.errors import KVSError, NotServing, Removed
 from twisted_kvs.core.messages.options import RequestOptions
@@ -24,6 +23,7 @@ from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.early_answers.settling import Settler
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.requests.routing.forwarding import Forwarder
+from twisted_kvs.runtime.environment import Runtime
 
 from .node_steps import plan_own
 from .sending import Routing, StepSender

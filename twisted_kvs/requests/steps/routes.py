@@ -10,12 +10,12 @@ from __future__ import annotations
 from attrs import define
 from msgspec.structs import replace
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import Sites
 from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.door import Door
 from twisted_kvs.requests.routing.policy import RoutingPolicy
+from twisted_kvs.runtime.environment import Runtime
 
 from .sending import Routing
 

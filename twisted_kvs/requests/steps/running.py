@@ -27,7 +27,6 @@ from twisted.internet.defer import Deferred, fail, maybeDeferred
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.replies import Popped, Reply
 from twisted_kvs.commands.steps import ALONE, LEAVE_SITE, MAJORITY, NOT_READY
 from twisted_kvs.core.errors import Overloaded, Unanswered, WritesLost
@@ -36,6 +35,7 @@ from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.requests.queues.confirmations import Confirmations, OnReplySent
 from twisted_kvs.requests.request import ClientLeft
+from twisted_kvs.runtime.environment import Runtime
 
 from .routes import StepRoutes
 from .sending import Routing, StepBatch

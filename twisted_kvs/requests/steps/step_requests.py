@@ -35,7 +35,6 @@ from collections.abc import Callable, Sequence
 from attrs import define
 from twisted.internet.defer import Deferred, ensureDeferred, fail
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import Sites
 from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.messages.options import LinkOptions, RequestOptions
@@ -43,6 +42,7 @@ from twisted_kvs.core.messages.results import Rejected, Replied, Result, WriteOu
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.requests.early_answers.settling import Settler, Terms
 from twisted_kvs.requests.routing.forwarding import Forwarder
+from twisted_kvs.runtime.environment import Runtime
 
 from .barriers import Barriers
 from .sending import Routing, StepSender

@@ -11,13 +11,13 @@ from __future__ import annotations
 from attrs import define
 from twisted.internet.task import deferLater
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.meter import RunLong
 from twisted_kvs.core.errors import NotPrimary
 from twisted_kvs.core.messages.results import Rejected, Result
 from twisted_kvs.core.pages.tree import NotReady
 from twisted_kvs.requests.freshness.catch_up_check import CatchUpCheck
 from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.runtime.environment import Runtime
 
 from .acks import as_slow_disk
 from .coalescer import WriteCoalescer

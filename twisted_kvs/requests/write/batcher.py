@@ -12,7 +12,6 @@ from collections.abc import Iterable
 from attrs import define
 from twisted.python.failure import Failure
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.errors import DiskFull, StorageFull
 from twisted_kvs.core.messages.requests import WRITES_MAX
 from twisted_kvs.core.replica.replica import Replica
@@ -23,6 +22,7 @@ from twisted_kvs.requests.accepted import Accepted
 from twisted_kvs.requests.door import Door
 from twisted_kvs.requests.early_answers.for_writes import EarlyWriteAnswers
 from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.committer import Committer
 
 from .batch import OpenBatch, fail_all, split_payload

@@ -35,7 +35,6 @@ from __future__ import annotations
 from attrs import define
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.meter import Pause, paced
 from twisted_kvs.commands.node_state.step_context import Edit, StepContext
 from twisted_kvs.core.crdt.contents import has_field_ttls
@@ -47,6 +46,7 @@ from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.requests.accepted import NewValue
 from twisted_kvs.requests.door import Door
 from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.runtime.environment import Runtime
 
 
 @define(eq=False, repr=False, slots=False)

@@ -14,13 +14,13 @@ from attrs import define
 from msgspec.structs import replace
 from twisted.internet.task import deferLater
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.steps import large_strings
 from twisted_kvs.core.messages.results import Result
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import MEDIA_TYPE_MAX, write_stored
 from twisted_kvs.replication.pushes.large_values import PIECE_BYTES, LargeValues
 from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.runtime.environment import Runtime
 
 
 @define(eq=False, repr=False, slots=False)

@@ -12,7 +12,6 @@ from collections.abc import Awaitable
 from attrs import define
 from twisted.internet.defer import DeferredList
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.messages.results import Result
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica.operations.long_batch import LongBatch
@@ -24,6 +23,7 @@ from twisted_kvs.requests.accepted import Accepted
 from twisted_kvs.requests.local.long_steps import LongStep
 from twisted_kvs.requests.queues.blocked_pops import BlockedPopServer
 from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.committer import Committer
 
 from .acks import POLL_MAX_S

@@ -13,7 +13,6 @@ from attrs import define
 from msgspec import Struct
 from msgspec.structs import replace
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.meter import paced
 from twisted_kvs.commands.node_state.step_context import StepContext
 from twisted_kvs.core.errors import NotPrimary
@@ -24,6 +23,7 @@ from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.accepted import NewValue
 from twisted_kvs.requests.local.long_steps import Interrupted, LongStep, MustRestart
 from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.runtime.environment import Runtime
 
 from .batch import OpenBatch
 from .batcher import Batcher

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from attrs import define
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.list_chunks import write_chunks
 from twisted_kvs.core.errors import KeyLocked, KVSError, StorageFull
 from twisted_kvs.core.gc.usage import readable_bytes, value_bytes
@@ -20,6 +19,7 @@ from twisted_kvs.eviction.evictor import Evictor
 from twisted_kvs.requests.accepted import Accepted
 from twisted_kvs.requests.local.long_steps import LongSteps
 from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.runtime.environment import Runtime
 
 from .batcher import Batcher
 from .deletes import Deletes

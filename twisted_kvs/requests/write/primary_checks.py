@@ -10,7 +10,6 @@ from __future__ import annotations
 from attrs import define
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.errors import (
     MAYBE_EXECUTED,
     ConditionFailed,
@@ -26,6 +25,7 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.committer import Committer
 
 TRANSIT_S = 0.5

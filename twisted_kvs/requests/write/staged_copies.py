@@ -24,13 +24,13 @@ from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.results import Result, WriteOutcome
 from twisted_kvs.core.settings import transfer_s
 from twisted_kvs.replication.gossip.running import Exchanges
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.requests.in_flight import InFlight
+from twisted_kvs.runtime.environment import Runtime
 
 from .acks import POLL_MAX_S, POLL_S
 from .batch import OpenBatch

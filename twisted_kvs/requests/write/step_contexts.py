@@ -12,7 +12,6 @@ from functools import partial
 
 from attrs import define
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.node_state.step_context import (
     NodeParts,
     PopRules,
@@ -29,6 +28,7 @@ from twisted_kvs.requests.local.slow_scripts import SlowScripts
 from twisted_kvs.requests.local.state_readers import applied_state
 from twisted_kvs.requests.queues.blocked_pops import BlockedPopServer
 from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.runtime.environment import Runtime
 
 from .batch import OpenBatch
 from .deletes import Deletes

@@ -19,7 +19,6 @@ from attrs import define
 from twisted.internet.defer import Deferred, ensureDeferred, succeed
 from twisted.python.failure import Failure
 
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import VersionVector, actor_name, join
 from twisted_kvs.core.errors import ConditionFailed, DiskFull, KVSError
 from twisted_kvs.core.messages.requests import Executed, Operation
@@ -33,6 +32,7 @@ from twisted_kvs.requests.door import Door
 from twisted_kvs.requests.local.durable_reads import DurableReads
 from twisted_kvs.requests.local.site_rules import SiteRules
 from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.committer import Committer
 
 from .acks import PendingAcks, as_slow_disk

@@ -22,7 +22,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.limits.outbox import Outbox
 from twisted_kvs.resp.wire import encode_error
-from twisted_kvs.timer import Timer
+from twisted_kvs.runtime.timer import Timer
 
 QUIET_S = 0.05
 """A pipeline arrives in pieces, and counts as complete after this much silence."""

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
-from twisted_kvs.cluster.turn_budget import TurnBudget
 from twisted_kvs.commands.patterns.channel_names import SHARD, hears_events
 from twisted_kvs.commands.patterns.globs import Matcher, matcher
 from twisted_kvs.commands.replies import Pushed, RedisError, Reply
@@ -18,6 +17,7 @@ from twisted_kvs.core.messages.peer import CountSubscribers, SubscriberCounts
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.requests.session_past import SessionPast
+from twisted_kvs.runtime.turn_budget import TurnBudget
 
 from .notifications import Notifications
 

@@ -38,7 +38,7 @@ from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.requests.request import ClientLeft
 from twisted_kvs.requests.session.parts import RedisSession
 from twisted_kvs.requests.steps.sending import Routing, StepBatch
-from twisted_kvs.timer import Timer
+from twisted_kvs.runtime.timer import Timer
 
 from .feed_reader import FeedReader
 

@@ -13,10 +13,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from twisted_kvs.cluster.turn_budget import TurnBudget
 from twisted_kvs.commands.command import Command, KeyPositions, RedisCall
 from twisted_kvs.commands.replies import RedisError
 from twisted_kvs.commands.table import KEY_COMMANDS, ONE_AND_COUNTED, UNNAMED
+from twisted_kvs.runtime.turn_budget import TurnBudget
 from twisted_kvs.slots import SlotRange, slot_of
 
 from .master import Address, Master

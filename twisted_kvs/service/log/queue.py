@@ -21,8 +21,8 @@ from typing import NamedTuple
 from twisted.logger import ILogObserver, LogEvent, LogLevel
 from zope.interface import implementer
 
-from twisted_kvs.clock import seconds
 from twisted_kvs.metrics import Metric, counter
+from twisted_kvs.runtime.clock import seconds
 
 QUEUE_CHARS_MAX = 2 * 2**20
 """Limit for the waiting lines: about 15,000 of the usual length."""

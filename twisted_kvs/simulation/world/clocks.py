@@ -19,7 +19,7 @@ from operator import attrgetter
 from twisted.internet.base import DelayedCall
 from twisted.internet.task import Clock
 
-from twisted_kvs.timer import Timer
+from twisted_kvs.runtime.timer import Timer
 
 CALLS_MAX = 1000
 """The most timers of a killed process that still run, so that its operations end."""

@@ -16,7 +16,6 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.members import Seeds
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
@@ -25,6 +24,7 @@ from twisted_kvs.core.replica.state import Commit, ReplicaState
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.groups.processes.layout import first_view
 from twisted_kvs.node import Node
+from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.service.configuration.variables import DRAIN_DEFAULT_S
 from twisted_kvs.service.lifecycle import STOP_S, KVSService, Parts
 from twisted_kvs.slots import SlotRange

@@ -20,10 +20,10 @@ from typing import Any
 
 from attrs import define
 
-from twisted_kvs import clock
 from twisted_kvs.core.errors import BadRequest, KVSError
 from twisted_kvs.core.formats.functions import Library
 from twisted_kvs.core.keys.databases import DATABASES
+from twisted_kvs.runtime import clock
 from twisted_kvs.transfer.libraries import library_changes
 from twisted_kvs.transfer.loads.migration import NAMED_MAX, LeftOut, Migration
 from twisted_kvs.transfer.stores import Key, Store

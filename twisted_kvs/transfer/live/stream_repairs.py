@@ -17,8 +17,8 @@ from dataclasses import dataclass
 from itertools import groupby, islice
 from typing import Any
 
-from twisted_kvs import clock
 from twisted_kvs.commands.sequences.stream_ids import id_text, parse_id
+from twisted_kvs.runtime import clock
 from twisted_kvs.transfer.redis_connection import Words, as_dict
 
 from .key_reader import (

@@ -16,8 +16,8 @@ from typing import NamedTuple
 
 from attrs import define
 
-from twisted_kvs import clock
 from twisted_kvs.core.errors import Unanswered
+from twisted_kvs.runtime import clock
 from twisted_kvs.transfer.stores import Key
 
 from .comparison import (

@@ -16,9 +16,9 @@ from itertools import chain
 from tempfile import SpooledTemporaryFile
 from typing import IO, TypeAlias
 
-from twisted_kvs import clock
 from twisted_kvs.client import KVSError
 from twisted_kvs.client.results import Loaded
+from twisted_kvs.runtime import clock
 from twisted_kvs.transfer.backups.files import PIECE_BYTES
 
 LOAD_BYTES = 32 * 2**20

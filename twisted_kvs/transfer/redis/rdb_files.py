@@ -21,8 +21,8 @@ from itertools import product
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from twisted_kvs import clock
 from twisted_kvs.core.errors import BadRequest, Unanswered
+from twisted_kvs.runtime import clock
 from twisted_kvs.transfer.backups.files import content_of
 from twisted_kvs.transfer.backups.foreign_files import PREVIEW_BYTES
 from twisted_kvs.transfer.backups.output import exiting_on_signals

@@ -8,9 +8,9 @@ from functools import cached_property, partial
 from twisted.internet.interfaces import IAddress
 from twisted.internet.protocol import Factory
 
-from twisted_kvs.cluster.turn_budget import TurnBudget
 from twisted_kvs.limits.connection_limit import Activity
 from twisted_kvs.peers.sockets.tls import TlsServer
+from twisted_kvs.runtime.turn_budget import TurnBudget
 
 from .connection import Connection
 from .connections import Connections

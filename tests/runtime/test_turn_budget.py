@@ -6,7 +6,7 @@ from twisted.internet.defer import ensureDeferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.cluster.turn_budget import PAUSE_MAX_S, TURN_BUDGET_S, TurnBudget
+from twisted_kvs.runtime.turn_budget import PAUSE_MAX_S, TURN_BUDGET_S, TurnBudget
 
 
 class TurnBudgetTests(SynchronousTestCase):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.timer import Timer
+from twisted_kvs.runtime.timer import Timer
 
 
 class TimerTests(SynchronousTestCase):

@@ -14,11 +14,11 @@ from typing import NamedTuple, TypeVar
 
 from twisted.internet.interfaces import IReactorTime
 
-from twisted_kvs.clock import Stalls
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
 
+from .clock import Stalls
 from .slices import Slices
 from .turn_budget import TurnBudget
 

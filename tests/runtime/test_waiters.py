@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.internet.defer import CancelledError
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.waiters import Waiters
+from twisted_kvs.runtime.waiters import Waiters
 
 
 class WaitersTests(SynchronousTestCase):

@@ -1,0 +1,1 @@
+"""Tests of clocks, timers and the time budget."""

@@ -1,0 +1,1 @@
+"""What the parts of a node run in: clocks, timers, and their shares of each turn."""
