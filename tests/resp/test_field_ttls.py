@@ -14,7 +14,7 @@ from twisted_kvs.core.keys.rows import ROWS, head_of
 from twisted_kvs.core.settings import LARGE_BYTES, PageSize
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import Antichain
-from twisted_kvs.requests.local.active_expiry import ActiveExpiry
+from twisted_kvs.requests.background.active_expiry import ActiveExpiry
 
 NAMES = [f"f{n}" for n in range(12)]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.selection import slow
 from twisted_kvs.core.lru_cache import LruCache
-from twisted_kvs.requests.local.queries import LocalQueries
+from twisted_kvs.requests.store_reads.queries import LocalQueries
 from twisted_kvs.resp.commands import listings
 
 from .redis_case import OneNodeCase

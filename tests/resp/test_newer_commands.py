@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from twisted_kvs.commands.node_state.step_context import NodeParts
-from twisted_kvs.requests.local import state_readers
+from twisted_kvs.requests.execution import state_readers
 
 from .redis_case import OneNodeCase, RedisCase
 

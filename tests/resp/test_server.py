@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 
 from tests.selection import slow
-from twisted_kvs.requests.local import durable_reads
 from twisted_kvs.requests.read import at_replica
 from twisted_kvs.requests.status import key_counts
+from twisted_kvs.requests.store_reads import durable_reads
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
 from .redis_case import OneNodeCase, RedisCase

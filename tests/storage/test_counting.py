@@ -11,7 +11,7 @@ from twisted.logger import capturedLogs
 from tests.resp.redis_case import RedisCase
 from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.core.versions import Version
-from twisted_kvs.requests.local.summarizer import Summarizer
+from twisted_kvs.requests.background.summarizer import Summarizer
 from twisted_kvs.simulation.checks import monitor
 from twisted_kvs.storage.api import END
 from twisted_kvs.storage.sqlite.queries import key_counts as readable

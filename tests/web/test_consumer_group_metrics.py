@@ -11,7 +11,7 @@ from tests.web.fakes import RawClient
 from tests.web.metrics_case import MetricsCase
 from twisted_kvs.core.auth.access_tokens import decode_header
 from twisted_kvs.limits.admission import PortState
-from twisted_kvs.requests.local import consumer_lag
+from twisted_kvs.requests.background import consumer_lag
 from twisted_kvs.resp.port import RedisPort
 from twisted_kvs.service.auth_file import AuthFile
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient

@@ -7,7 +7,7 @@ from typing import Any
 from tests.selection import slow
 from tests.web.backup_case import PROXY, REPLICA, KindCase, line
 from twisted_kvs.commands import collection_chunks
-from twisted_kvs.requests.local.active_expiry import ActiveExpiry
+from twisted_kvs.requests.background.active_expiry import ActiveExpiry
 from twisted_kvs.web.messages.bodies import format_time
 
 PAST, LATE = "1.000000", "4000000000.001000"

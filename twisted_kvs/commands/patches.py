@@ -15,8 +15,9 @@ and removes its other items in those spans.
 Patches are enough only while the collection keeps its shape, which is the trees of its
 pages.  ``DEL``, ``RENAME`` or a merge can drop a whole tree without writing a page.
 
-At the source, ``requests/local/queries.py`` calls ``changed_pages`` for the change
-feed.  At the copy, ``links/ends/updates.py`` sends ``KVS.PATCH``, which runs ``patch``.
+At the source, ``requests/store_reads/queries.py`` calls ``changed_pages`` for the
+change feed.  At the copy, ``links/ends/updates.py`` sends ``KVS.PATCH``, which runs
+``patch``.
 
 ``test_each_kind_of_change`` in ``tests/links/test_patches.py`` plays such changes on a
 hash of 3,000 fields.  The rule for the feed: ``docs/internals/protocol/requests.md``.

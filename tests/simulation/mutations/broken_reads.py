@@ -51,7 +51,7 @@ MUTATIONS = (
         "a page counts as fresh without what its writes depend on",
         "fresh = not replica.lacks(SEVERAL_KEYS, vector)",
         "fresh = not replica.lacks(SEVERAL_KEYS, request.payload.vector)",
-        "tests.requests.local.test_queries.ListTests."
+        "tests.requests.store_reads.test_queries.ListTests."
         "test_page_that_lacks_what_its_writes_depend_on_is_stale",
     ),
     Mutation(

@@ -26,10 +26,10 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.requests.early_answers.at_primary import LACKS_EARLY, EarlyAnswers
 from twisted_kvs.requests.freshness.catch_up_check import CatchUpCheck
-from twisted_kvs.requests.local.durable_reads import DurableReads
-from twisted_kvs.requests.local.queries import LocalQueries
 from twisted_kvs.requests.read_state import APPLIED, UNCHANGED
 from twisted_kvs.requests.request import TOO_BUSY, KeyRequest, Postponed
+from twisted_kvs.requests.store_reads.durable_reads import DurableReads
+from twisted_kvs.requests.store_reads.queries import LocalQueries
 from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.committer import Committer
 

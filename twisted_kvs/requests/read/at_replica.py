@@ -20,11 +20,11 @@ from twisted_kvs.requests.early_answers.reads import EarlyReads
 from twisted_kvs.requests.feed.watching import Watches
 from twisted_kvs.requests.freshness.catch_up_check import CatchUpCheck
 from twisted_kvs.requests.freshness.staleness import StalenessBound
-from twisted_kvs.requests.local.durable_reads import DurableReads
-from twisted_kvs.requests.local.listing_throttle import ListingThrottle
 from twisted_kvs.requests.read.missing_writes import MissingWrites
 from twisted_kvs.requests.read.sick_disks import SickDisks
 from twisted_kvs.requests.request import Demoted, KeyRequest
+from twisted_kvs.requests.store_reads.durable_reads import DurableReads
+from twisted_kvs.requests.store_reads.listing_throttle import ListingThrottle
 
 
 @define(eq=False, repr=False, slots=False)

@@ -20,9 +20,9 @@ from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.requests.door import Door
-from twisted_kvs.requests.local.queries import LocalQueries
 from twisted_kvs.requests.read_state import APPLIED, DECLINED, ReadState
 from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.requests.store_reads.queries import LocalQueries
 from twisted_kvs.runtime.environment import Runtime
 
 from .direct_reads import GET_DECLINED, LIMIT_S, NO_VALUE

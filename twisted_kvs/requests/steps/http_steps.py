@@ -20,10 +20,10 @@ from twisted_kvs.core.messages.options import WHOLE_CLUSTER, RequestOptions
 from twisted_kvs.core.messages.requests import StepKind, Write
 from twisted_kvs.core.messages.results import Replied, Result, WriteOutcome
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.requests.local.site_rules import SiteRules
 from twisted_kvs.requests.queues.confirmations import OnReplySent
 from twisted_kvs.requests.routing.forwarding import Forwarder
 from twisted_kvs.requests.routing.repeats import SENT_BACK
+from twisted_kvs.requests.site_rules import SiteRules
 from twisted_kvs.runtime.environment import Runtime
 
 from .running import StepRunner

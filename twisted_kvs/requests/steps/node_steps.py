@@ -22,7 +22,7 @@ from twisted_kvs.commands.table import DROP_EXPIRED, KEEP
 from twisted_kvs.core.messages.options import WHOLE_CLUSTER
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.requests.local.site_rules import SiteRules
+from twisted_kvs.requests.site_rules import SiteRules
 from twisted_kvs.runtime.environment import Runtime
 
 from .sending import Routing

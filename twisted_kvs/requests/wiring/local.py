@@ -11,12 +11,12 @@ from twisted_kvs.requests.door import Door
 from twisted_kvs.requests.early_answers.at_primary import EarlyAnswers
 from twisted_kvs.requests.early_answers.shortcuts import EarlyShortcuts
 from twisted_kvs.requests.early_answers.unsettled import UnsettledWrites
+from twisted_kvs.requests.execution.long_steps import LongSteps
+from twisted_kvs.requests.execution.slow_scripts import SlowScripts
+from twisted_kvs.requests.execution.state_readers import node_parts
 from twisted_kvs.requests.freshness.catch_up_check import CatchUpCheck
-from twisted_kvs.requests.local.long_steps import LongSteps
-from twisted_kvs.requests.local.queries import LocalQueries
-from twisted_kvs.requests.local.site_rules import SiteRules
-from twisted_kvs.requests.local.slow_scripts import SlowScripts
-from twisted_kvs.requests.local.state_readers import node_parts
+from twisted_kvs.requests.site_rules import SiteRules
+from twisted_kvs.requests.store_reads.queries import LocalQueries
 
 from .routing import RoutingParts
 

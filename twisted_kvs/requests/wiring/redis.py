@@ -8,7 +8,7 @@ from twisted_kvs.cluster.wiring import ClusterParts
 from twisted_kvs.commands.table import DROP_EXPIRED, RESTORE
 from twisted_kvs.metrics import Parts
 from twisted_kvs.replication.wiring import ReplicationParts
-from twisted_kvs.requests.local.active_expiry import ActiveExpiry
+from twisted_kvs.requests.background.active_expiry import ActiveExpiry
 from twisted_kvs.requests.pubsub import PubSub
 from twisted_kvs.requests.queues.confirmations import Confirmations
 from twisted_kvs.requests.queues.redelivery import Redelivery

@@ -20,7 +20,7 @@ from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.eviction.evictor import Evictor
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.accepted import Accepted
-from twisted_kvs.requests.local.long_steps import LongStep
+from twisted_kvs.requests.execution.long_steps import LongStep
 from twisted_kvs.requests.queues.blocked_pops import BlockedPopServer
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.runtime.environment import Runtime

@@ -21,7 +21,7 @@ from twisted_kvs.core.replica.records.writers import Writer
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.accepted import NewValue
-from twisted_kvs.requests.local.long_steps import Interrupted, LongStep, MustRestart
+from twisted_kvs.requests.execution.long_steps import Interrupted, LongStep, MustRestart
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.runtime.environment import Runtime
 

@@ -17,7 +17,7 @@ from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.eviction.evictor import Evictor
 from twisted_kvs.requests.accepted import Accepted
-from twisted_kvs.requests.local.long_steps import LongSteps
+from twisted_kvs.requests.execution.long_steps import LongSteps
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.runtime.environment import Runtime
 

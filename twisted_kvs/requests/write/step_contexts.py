@@ -22,12 +22,12 @@ from twisted_kvs.core.replica.records.executed import is_forwarding_id
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.eviction.evictor import Evictor
 from twisted_kvs.replication.primary import PrimaryOrder
-from twisted_kvs.requests.local.long_steps import LongSteps
-from twisted_kvs.requests.local.site_rules import SiteRules
-from twisted_kvs.requests.local.slow_scripts import SlowScripts
-from twisted_kvs.requests.local.state_readers import applied_state
+from twisted_kvs.requests.execution.long_steps import LongSteps
+from twisted_kvs.requests.execution.slow_scripts import SlowScripts
+from twisted_kvs.requests.execution.state_readers import applied_state
 from twisted_kvs.requests.queues.blocked_pops import BlockedPopServer
 from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.requests.site_rules import SiteRules
 from twisted_kvs.runtime.environment import Runtime
 
 from .batch import OpenBatch

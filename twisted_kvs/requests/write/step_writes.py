@@ -15,8 +15,8 @@ from twisted.python.failure import Failure
 from twisted_kvs.commands.node_state.step_context import StepContext
 from twisted_kvs.commands.steps import run_steps
 from twisted_kvs.requests.accepted import Accepted
+from twisted_kvs.requests.execution.long_steps import LongSteps
 from twisted_kvs.requests.freshness.catch_up_check import CatchUpCheck
-from twisted_kvs.requests.local.long_steps import LongSteps
 from twisted_kvs.requests.queues.blocked_pops import BlockedPopServer
 from twisted_kvs.runtime.environment import Runtime
 

@@ -29,9 +29,9 @@ from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.requests.accepted import Accepted
 from twisted_kvs.requests.door import Door
-from twisted_kvs.requests.local.durable_reads import DurableReads
-from twisted_kvs.requests.local.site_rules import SiteRules
 from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.requests.site_rules import SiteRules
+from twisted_kvs.requests.store_reads.durable_reads import DurableReads
 from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.committer import Committer
 

@@ -12,7 +12,7 @@ from heapq import nlargest
 
 from twisted_kvs.core.keys.databases import database_and_name
 from twisted_kvs.metrics import Metric, gauge
-from twisted_kvs.requests.local.consumer_lag import ConsumerLag, GroupLag
+from twisted_kvs.requests.background.consumer_lag import ConsumerLag, GroupLag
 
 LABELLED_MAX = 100
 """At most this many consumer groups get a time series of their own."""

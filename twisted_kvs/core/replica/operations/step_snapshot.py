@@ -21,7 +21,7 @@ Plain HTTP writes, replication and compaction wait for no lock.  If they change 
 key, as above, the snapshot stops advancing.  The step is then like a replica in a
 partition: its writes are concurrent with these changes.
 
-``requests/local/long_steps.py`` makes one snapshot for each long step.
+``requests/execution/long_steps.py`` makes one snapshot for each long step.
 ``PendingSiblings`` reports each change of a key to ``changing``.
 
 The cases are ``test_plain_http_write`` and ``test_writers_wait`` in

@@ -76,23 +76,21 @@ from twisted_kvs.core.versions import (
     winner,
 )
 from twisted_kvs.replication.replica_set import ReplicaSet
-from twisted_kvs.requests.read_state import (
-    APPLIED,
-    DURABLE,
-    UNCHANGED,
-    ReadState,
+from twisted_kvs.requests.execution.long_steps import LongStep, LongSteps
+from twisted_kvs.requests.execution.slow_scripts import SlowScripts
+from twisted_kvs.requests.execution.state_readers import (
+    applied_state,
+    durable_state,
+    unchanged_state,
 )
+from twisted_kvs.requests.read_state import APPLIED, DURABLE, UNCHANGED, ReadState
 from twisted_kvs.requests.request import SEVERAL_KEYS, TOO_BUSY, KeyRequest
+from twisted_kvs.requests.site_rules import SiteRules
 from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.runtime.turn_budget import TURN_BUDGET_S
 from twisted_kvs.storage.api import END, is_full
 from twisted_kvs.storage.committer import Committer
 from twisted_kvs.storage.sqlite.store import SqliteStorage
-
-from .long_steps import LongStep, LongSteps
-from .site_rules import SiteRules
-from .slow_scripts import SlowScripts
-from .state_readers import applied_state, durable_state, unchanged_state
 
 _Found = tuple[str, Antichain]
 _CACHED_BYTES_MAX = 16 * 1024

@@ -18,9 +18,8 @@ from twisted_kvs.core.keys.rows import head_of
 from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Antichain
+from twisted_kvs.requests.site_rules import SiteRules
 from twisted_kvs.runtime.environment import Runtime
-
-from .site_rules import SiteRules
 
 
 def node_parts(

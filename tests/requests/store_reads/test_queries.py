@@ -20,7 +20,10 @@ from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.values import Binary, pack
 from twisted_kvs.requests.feed.waiters import PAUSE_MAX_S, FeedWaiters
 from twisted_kvs.requests.in_flight import InFlight
-from twisted_kvs.requests.local.listing_throttle import TIME_RATIO, ListingThrottle
+from twisted_kvs.requests.store_reads.listing_throttle import (
+    TIME_RATIO,
+    ListingThrottle,
+)
 from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Answer

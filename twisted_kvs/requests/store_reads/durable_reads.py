@@ -19,11 +19,12 @@ from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.requests.freshness.catch_up_check import CatchUpCheck
 from twisted_kvs.requests.freshness.causal_fetch import CausalFetch
-from twisted_kvs.requests.local.listing_throttle import ListingThrottle
-from twisted_kvs.requests.local.queries import LocalQueries
 from twisted_kvs.requests.read_state import DURABLE
 from twisted_kvs.requests.request import SEVERAL_KEYS, KeyRequest
 from twisted_kvs.runtime.environment import Runtime
+
+from .listing_throttle import ListingThrottle
+from .queries import LocalQueries
 
 RELISTS_MAX = 3
 """How often a page of a listing is read again if it is stale only because pushes of new

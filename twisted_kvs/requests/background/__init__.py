@@ -1,0 +1,1 @@
+"""Work on stored values that no request waits for: expiry, summaries and lags."""

@@ -1,0 +1,1 @@
+"""Runs Redis steps on this node's store, also those that take many turns."""

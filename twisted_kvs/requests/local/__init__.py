@@ -1,1 +1,0 @@
-"""Runs queries and steps on this node's own store."""

@@ -1,0 +1,1 @@
+"""Reads this node's store: single keys, listings, counts and read-only steps."""
