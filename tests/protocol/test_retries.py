@@ -90,5 +90,5 @@ class SilentReplicaTests(RedisCase):
         async def answer(*_: object) -> Refused:
             return await answers.pop() if answers else Refused(421, "not serving")
 
-        self.patch(self.node(0).requests.from_peers.forwarded, "answer", answer)
+        self.patch(self.node(0).from_peers.forwarded, "answer", answer)
         self.assert_refused(self.connect(1).ask("DEL", "k", limit_s=12), "UNKNOWN")

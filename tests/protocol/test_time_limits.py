@@ -56,7 +56,7 @@ class ReplyTimeTests(FailoverCase):
         """All tries of an increment together end within the promised 12 s."""
         for at in range(3):
             self.patch(
-                self.node(at).requests.from_peers.forwarded,
+                self.node(at).from_peers.forwarded,
                 "answer",
                 lambda *_: Deferred(),
             )
@@ -104,7 +104,7 @@ class SentBackTests(FailoverCase):
         async def refuse(*_: object) -> Refused:
             return Refused(421, "not serving")
 
-        self.patch(self.node(0).requests.from_peers.forwarded, "answer", refuse)
+        self.patch(self.node(0).from_peers.forwarded, "answer", refuse)
         self.patch(meter, "SHORT_US_MAX", 1)
 
     def assert_shared_reads_in_time(self) -> None:
@@ -181,7 +181,7 @@ class FollowUpTests(FailoverCase):
         async def refuse(*_: object) -> Refused:
             return Refused(next(statuses, 421), "not serving")
 
-        self.patch(self.node(0).requests.from_peers.forwarded, "answer", refuse)
+        self.patch(self.node(0).from_peers.forwarded, "answer", refuse)
         self.send_pipeline(self.lines[1])
         self.cluster.advance(1)
         self.assertEqual(self.lines[1].received(), ["OK"] * 4)
@@ -189,7 +189,7 @@ class FollowUpTests(FailoverCase):
     def test_whole_wait_for_a_primary(self) -> None:
         """A long step runs at the primary if that serves again within 0.6 s."""
         forwarded, clock = (
-            self.node(0).requests.from_peers.forwarded,
+            self.node(0).from_peers.forwarded,
             self.cluster.clock,
         )
         answer, statuses = forwarded.answer, iter([Unanswered.status])
@@ -266,7 +266,7 @@ class RefusalTests(SitesCase):
                 await Deferred()
             return Refused(421, "not serving")
 
-        self.patch(self.node(first).requests.from_peers.forwarded, "answer", answer)
+        self.patch(self.node(first).from_peers.forwarded, "answer", answer)
         began = self.cluster.clock.seconds()
         reply = self.lines[2].ask(*command.split(), limit_s=12)
         self.assertNotIsInstance(reply, RefusedCommand)

@@ -183,10 +183,7 @@ class SlownessTests(FailoverCase):
         async def refuse(*_: object) -> Refused:
             return Refused(503, "overloaded")
 
-        others = [
-            self.node(at).requests.from_peers.forwarded
-            for at in {0, 1, 2} - {self.first}
-        ]
+        others = [self.node(at).from_peers.forwarded for at in {0, 1, 2} - {self.first}]
         patches = [self.patch(one, "answer", refuse) for one in others]
         lines = self.connect(3), self.connect(3)
         lines[0].send("GET", "k")
@@ -203,7 +200,7 @@ class SlownessTests(FailoverCase):
             await deferLater(self.cluster.clock, after_s)
             return Refused(421, "not the primary any more")
 
-        forwarded = self.node(self.first).requests.from_peers.forwarded
+        forwarded = self.node(self.first).from_peers.forwarded
         patch: MonkeyPatcher = self.patch(forwarded, "answer", refuse)
         return patch
 

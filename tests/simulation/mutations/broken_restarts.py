@@ -10,7 +10,7 @@ MUTATIONS = (
     Mutation(
         "R15",
         "a restarted node is ready while its peers have its old address",
-        "or self.requests.status.first_contact.check()",
+        "or self.operators.first_contact.check()",
         "",
         History("restart_at_new_address node=n1 dns_ms=6000"),
     ),

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from twisted_kvs.cluster.wiring import ClusterParts
 from twisted_kvs.eviction.wiring import EvictionParts
 from twisted_kvs.metrics import Parts
@@ -14,12 +16,7 @@ from twisted_kvs.requests.from_peers.gossip import IncomingHellos, IncomingPulls
 from twisted_kvs.requests.from_peers.pushes import IncomingPushes
 from twisted_kvs.requests.from_peers.trial_commits import TrialCommits
 
-from .local import LocalParts
-from .reading import ReadingParts
-from .redis import RedisParts
-from .routing import RoutingParts
-from .status import StatusParts
-from .writing import WritingParts
+from .requests import RequestParts
 
 
 class PeerParts(Parts):
@@ -27,17 +24,16 @@ class PeerParts(Parts):
 
     def __init__(
         self,
-        *,
         cluster: ClusterParts,
         replication: ReplicationParts,
         eviction: EvictionParts,
-        routing: RoutingParts,
-        local: LocalParts,
-        reading: ReadingParts,
-        writing: WritingParts,
-        redis: RedisParts,
-        status: StatusParts,
+        requests: RequestParts,
+        *,
+        register_others: Callable[[Answerers], None],
     ) -> None:
+        """:param register_others: adds the messages that higher packages answer."""
+        routing, local, reading = requests.routing, requests.local, requests.reading
+        writing, redis = requests.writing, requests.redis
         runtime, members = cluster.runtime, cluster.members
         replica, committer = cluster.replica, cluster.committer
         self.forwarded = ForwardedRequests(
@@ -84,8 +80,7 @@ class PeerParts(Parts):
         writing.blocked.register(answerers)
         redis.confirmations.register(answerers)
         redis.pubsub.register(answerers)
-        status.view_requests.register(answerers)
-        status.conflicts.register(answerers)
+        register_others(answerers)
         self.dispatcher = PeerDispatcher(
             runtime=runtime,
             replica=replica,

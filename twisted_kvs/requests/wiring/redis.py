@@ -9,6 +9,7 @@ from twisted_kvs.commands.table import DROP_EXPIRED, RESTORE
 from twisted_kvs.metrics import Parts
 from twisted_kvs.replication.wiring import ReplicationParts
 from twisted_kvs.requests.background.active_expiry import ActiveExpiry
+from twisted_kvs.requests.peers import Peers
 from twisted_kvs.requests.pubsub import PubSub
 from twisted_kvs.requests.queues.confirmations import Confirmations
 from twisted_kvs.requests.queues.redelivery import Redelivery
@@ -125,4 +126,14 @@ class RedisParts(Parts):
         )
         self.pubsub = PubSub(
             runtime, members, replication.messenger, self.barriers, reading.settler
+        )
+        self.peers = Peers(
+            runtime,
+            members,
+            replication.replica_set,
+            replica,
+            replication.messenger,
+            replication.probes,
+            replication.pushes,
+            replication.exchanges,
         )

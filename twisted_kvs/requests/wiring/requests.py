@@ -14,12 +14,10 @@ from twisted_kvs.metrics import Parts
 from twisted_kvs.replication.wiring import ReplicationParts
 from twisted_kvs.requests.write.batch_writer import OnMinted
 
-from .from_peers import PeerParts
 from .local import LocalParts
 from .reading import ReadingParts
 from .redis import RedisParts
 from .routing import RoutingParts
-from .status import StatusParts
 from .writing import WritingParts
 
 
@@ -53,32 +51,13 @@ class RequestParts(Parts):
             serve_blocked=self._serve_blocked,
             on_minted=on_minted,
         )
-        self.redis = redis = RedisParts(
+        self.redis = RedisParts(
             cluster=cluster,
             replication=replication,
             routing=routing,
             local=local,
             reading=reading,
             writing=writing,
-        )
-        self.status = status = StatusParts(
-            cluster=cluster,
-            replication=replication,
-            eviction=eviction,
-            routing=routing,
-            reading=reading,
-            redis=redis,
-        )
-        self.from_peers = PeerParts(
-            cluster=cluster,
-            replication=replication,
-            eviction=eviction,
-            routing=routing,
-            local=local,
-            reading=reading,
-            writing=writing,
-            redis=redis,
-            status=status,
         )
 
     def _serve_blocked(self, site: str, majority: bool) -> Awaitable[object]:

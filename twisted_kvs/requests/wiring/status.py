@@ -5,6 +5,7 @@ from __future__ import annotations
 from twisted_kvs.cluster.wiring import ClusterParts
 from twisted_kvs.eviction.wiring import EvictionParts
 from twisted_kvs.metrics import Parts
+from twisted_kvs.replication.messaging.answerers import Answerers
 from twisted_kvs.replication.wiring import ReplicationParts
 from twisted_kvs.requests.status.conflicts import Conflicts
 from twisted_kvs.requests.status.first_contact import FirstContact
@@ -12,28 +13,22 @@ from twisted_kvs.requests.status.key_counts import KeyCounter
 from twisted_kvs.requests.status.member_status import MemberStatus
 from twisted_kvs.requests.status.outage_trends import OutageTrends
 from twisted_kvs.requests.status.peer_status import PeerStatus
-from twisted_kvs.requests.status.peers import Peers
 from twisted_kvs.requests.status.reports import NodeStatus
 from twisted_kvs.requests.status.store_status import StoreStatus
 from twisted_kvs.requests.view_changes import ViewRequests
 
-from .reading import ReadingParts
-from .redis import RedisParts
-from .routing import RoutingParts
+from .requests import RequestParts
 
 
-class StatusParts(Parts):
-    """The parts of ``status/``, and changes of the view."""
+class OperatorParts(Parts):
+    """The parts of ``operators/``."""
 
     def __init__(
         self,
-        *,
         cluster: ClusterParts,
         replication: ReplicationParts,
         eviction: EvictionParts,
-        routing: RoutingParts,
-        reading: ReadingParts,
-        redis: RedisParts,
+        requests: RequestParts,
     ) -> None:
         runtime, members = cluster.runtime, cluster.members
         replica, committer = cluster.replica, cluster.committer
@@ -50,17 +45,7 @@ class StatusParts(Parts):
         self.conflicts = Conflicts(
             runtime, members, replica, storage, replication.messenger
         )
-        self.key_counter = KeyCounter(runtime, reading.reads)
-        self.peers = Peers(
-            runtime,
-            members,
-            replication.replica_set,
-            replica,
-            replication.messenger,
-            replication.probes,
-            replication.pushes,
-            replication.exchanges,
-        )
+        self.key_counter = KeyCounter(runtime, requests.reading.reads)
         self.trends = OutageTrends(
             runtime,
             members,
@@ -100,9 +85,14 @@ class StatusParts(Parts):
             runtime,
             replica,
             cluster.protocol,
-            redis.advice,
-            routing.majority,
+            requests.redis.advice,
+            requests.routing.majority,
             self.member_status,
             self.store_status,
             self.peer_status,
         )
+
+    def register(self, answerers: Answerers) -> None:
+        """Add the messages of peers that these parts answer."""
+        self.view_requests.register(answerers)
+        self.conflicts.register(answerers)
