@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 
 from tests.selection import slow
+from twisted_kvs.operators import key_counts
 from twisted_kvs.requests.read import at_replica
-from twisted_kvs.requests.status import key_counts
 from twisted_kvs.requests.store_reads import durable_reads
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 

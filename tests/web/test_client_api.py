@@ -18,7 +18,7 @@ from tests.web.fakes import ClientApiTestCase, RawClient, match_of
 from twisted_kvs.core.causality import Actor, Name
 from twisted_kvs.core.errors import StorageFull
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
-from twisted_kvs.requests.view_changes import ViewResult
+from twisted_kvs.operators.view_changes import ViewResult
 from twisted_kvs.web.api import Answer
 from twisted_kvs.web.client_api import ClientApi
 

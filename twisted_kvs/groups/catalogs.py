@@ -14,7 +14,7 @@ from twisted_kvs.commands.command import Command
 from twisted_kvs.commands.replies import Reply, only_reply
 from twisted_kvs.commands.table import CATALOG, MERGE
 from twisted_kvs.core.errors import KVSError, Unanswered
-from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.node_api import NodeApi
 
 from .connections import GroupConnections, Procedure
 

@@ -30,7 +30,7 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.core.errors import NotServing
 from twisted_kvs.core.messages.requests import NOW, WatchOptions
-from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.node_api import NodeApi
 from twisted_kvs.requests.feed.watching import CATCH_UP_S, CHECKPOINT_S, Watch
 from twisted_kvs.web.messages.bodies import CheckpointLine, ResetLine, to_json
 from twisted_kvs.web.messages.feed import FeedLines

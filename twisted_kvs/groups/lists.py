@@ -22,7 +22,7 @@ from twisted_kvs.core.messages.requests import Hidden, Operation, Selection, Wri
 from twisted_kvs.core.messages.results import Entry, Listed, Rejected
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.queries.listing import KEYS_TOO_LARGE, PAGE_BYTES_MAX
-from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.node_api import NodeApi
 from twisted_kvs.requests.request import SEVERAL_KEYS
 from twisted_kvs.slots import SlotRange, slot_of_key
 from twisted_kvs.web.bulk.target import BatchResult, NodeTarget

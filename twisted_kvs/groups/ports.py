@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.keys.databases import in_words
 from twisted_kvs.core.messages.requests import WatchOptions
-from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.node_api import NodeApi
 from twisted_kvs.slots import slot_of_key
 from twisted_kvs.web.api import Answer, Stream
 from twisted_kvs.web.messages.feed import LINES

@@ -20,7 +20,7 @@ from twisted.python.failure import Failure
 from twisted_kvs.core.errors import TooLarge, Unanswered
 from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.messages.peer import CountSubscribers
-from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.node_api import NodeApi
 from twisted_kvs.requests.session_past import SessionPast
 from twisted_kvs.resp.topology.master import (
     PROBE_CACHE_S,

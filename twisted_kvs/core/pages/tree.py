@@ -23,7 +23,7 @@ in all of these.  A leaf is a path below which there is no page.
 
 Commands read through ``PagedItems``, a subclass of ``PageTree``.  ``page_of`` finds one
 name, and ``leaves`` walks the collection.  The summarizer, the row sweeper and
-``requests/status/conflicts.py`` use a plain ``PageTree``.
+``operators/conflicts.py`` use a plain ``PageTree``.
 
 The case is ``test_a_member_is_away`` in ``tests/protocol/test_pages.py``.  All cases:
 ``docs/internals/protocol/pages.md``.

@@ -2,7 +2,7 @@
 Finds the writes that have lost a conflict, for the list that operators read.
 
 Last writer wins hides a write without an error to any client.  When a key gets
-siblings, ``Conflicts`` in ``requests/status/conflicts.py`` calls ``lost_versions`` for
+siblings, ``Conflicts`` in ``operators/conflicts.py`` calls ``lost_versions`` for
 whole values, and ``lost_items`` for fields and scores within a merged CRDT.  Changes
 that merge, such as two increments, are no loss.
 

@@ -36,7 +36,7 @@ from twisted_kvs.core.messages.requests import WatchOptions
 from twisted_kvs.core.messages.results import Watched
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.links.calls.reports import Backlog, Position
-from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.node_api import NodeApi
 
 from .store import shielded
 

@@ -51,7 +51,7 @@ from twisted_kvs.core.messages.results import (
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.versions import etag_of_name
 from twisted_kvs.links.calls.mirrors import Room
-from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.node_api import NodeApi
 from twisted_kvs.requests.request import SEVERAL_KEYS
 from twisted_kvs.web.messages.database_lists import list_database
 from twisted_kvs.web.messages.names import after_cursor

@@ -15,7 +15,7 @@ from twisted_kvs.commands.patterns.globs import Matcher, matcher
 from twisted_kvs.commands.replies import Pushed, RedisError, Reply
 from twisted_kvs.core.messages.peer import CountSubscribers, SubscriberCounts
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.node_api import NodeApi
 from twisted_kvs.requests.session_past import SessionPast
 from twisted_kvs.runtime.turn_budget import TurnBudget
 

@@ -21,7 +21,7 @@ from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.requests import NOW, ExpiryCursor, WatchOptions
 from twisted_kvs.core.messages.results import Watched
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.node_api import NodeApi
 from twisted_kvs.requests.feed.watching import Watch
 
 RETRY_S = 0.1

@@ -17,7 +17,7 @@ from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.keys.databases import database_and_name
 from twisted_kvs.core.messages.results import EventName, Watched
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.node_api import NodeApi
 
 from .feed_reader import FeedReader
 

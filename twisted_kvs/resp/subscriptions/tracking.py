@@ -34,7 +34,7 @@ from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.core.messages.results import Watched, WriteOutcome
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.versions import etag
-from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.node_api import NodeApi
 from twisted_kvs.requests.request import ClientLeft
 from twisted_kvs.requests.session.parts import RedisSession
 from twisted_kvs.requests.steps.sending import Routing, StepBatch

@@ -23,7 +23,7 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.peer import RedisAddress
 from twisted_kvs.core.names import is_name, split_name
 from twisted_kvs.limits.admission import PortState
-from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.node_api import NodeApi
 from twisted_kvs.resp.subscriptions.channels import Channels, Deliver
 
 SERVICE = b"kvs"

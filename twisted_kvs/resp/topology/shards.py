@@ -11,7 +11,7 @@ from collections.abc import Awaitable
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.peer import CountSubscribers
-from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.node_api import NodeApi
 from twisted_kvs.requests.session_past import SessionPast
 from twisted_kvs.slots import WHOLE
 

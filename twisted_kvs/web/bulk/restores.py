@@ -37,7 +37,7 @@ from twisted_kvs.core.keys.link_rules import MIRRORS, QUEUES, RECORDS
 from twisted_kvs.core.messages.requests import WRITES_MAX, Write
 from twisted_kvs.core.messages.results import Read
 from twisted_kvs.core.queries.linked_keys import SHOPS, SHOPS_VERSION, LinkedKeys
-from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.node_api import NodeApi
 from twisted_kvs.web.messages.bodies import KeysLeftOut
 
 from .known_links import KnownLinks, dropped_queues, recorded_rules

@@ -35,7 +35,7 @@ from twisted_kvs.core.messages.results import (
     WriteOutcome,
 )
 from twisted_kvs.core.payload import Payload, join_payloads
-from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.node_api import NodeApi
 from twisted_kvs.requests.request import SEVERAL_KEYS
 
 

@@ -16,7 +16,7 @@ from twisted.internet.defer import Deferred, ensureDeferred
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.limits.refused_commands import Refusal
 from twisted_kvs.metrics import Kind, RequestMetrics
-from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.node_api import NodeApi
 from twisted_kvs.web.api import Answer
 from twisted_kvs.web.messages.bodies import Success, to_json
 from twisted_kvs.web.messages.parsing import parse_query

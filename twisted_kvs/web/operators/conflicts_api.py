@@ -7,7 +7,7 @@ from msgspec import UNSET
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.losses import AskLosses, LostTo, What
-from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.node_api import NodeApi
 from twisted_kvs.web.api import Answer
 from twisted_kvs.web.messages.bodies import Optional, Success, format_time, to_json
 from twisted_kvs.web.messages.names import Database, fields_of

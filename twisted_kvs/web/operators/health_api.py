@@ -1,7 +1,7 @@
 """
 Health checks: ``/health/live``, ``/health/ready`` and ``/health/primary``.
 
-The liveness check passes if the process answers; ``requests/status/readiness.py`` says
+The liveness check passes if the process answers; ``operators/readiness.py`` says
 when a node is ready.
 
 Invariant: all checks are answered at once, even by an overloaded node (see

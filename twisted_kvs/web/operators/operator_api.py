@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred, ensureDeferred
 
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.metrics import Kind
-from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.node_api import NodeApi
 from twisted_kvs.service.configuration.site_names import similar_sites
 from twisted_kvs.service.group_counts import GroupCounts
 from twisted_kvs.web.api import Answer

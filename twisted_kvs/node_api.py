@@ -25,36 +25,36 @@ from twisted_kvs.core.payload import Payload, PayloadCodec
 from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.lua.process import LuaProcess
-from twisted_kvs.metrics import Metric
+from twisted_kvs.operators.conflicts import Conflicts
+from twisted_kvs.operators.key_counts import KeyCounter
+from twisted_kvs.operators.peer_status import PeerStatus
+from twisted_kvs.operators.reports import NodeStatus
+from twisted_kvs.operators.store_status import StoreStatus
 from twisted_kvs.runtime.clock import Stalls
 from twisted_kvs.runtime.environment import Runtime
 
-from .background.consumer_lag import ConsumerLag
-from .feed.watching import CHECKPOINT_S, Watch
-from .peers import Peers
-from .pubsub import PubSub
-from .queues.blocked import BlockedClients
-from .queues.confirmations import Confirmations
-from .read_state import Declined, ReadState
-from .reads import ReadRequests
-from .session.parts import RedisSession
-from .session_past import SessionPast
-from .site_rules import SiteRules
-from .status.conflicts import Conflicts
-from .status.key_counts import KeyCounter
-from .status.peer_status import PeerStatus
-from .status.reports import NodeStatus
-from .status.store_status import StoreStatus
-from .steps.barriers import Barriers
-from .steps.http_steps import HttpSteps
-from .steps.node_steps import NodeSteps
-from .steps.routes import StepRoutes
-from .steps.running import StepRunner
-from .steps.step_requests import StepRequests
-from .tokens import ClientTokens
-from .view_changes import ViewResult
-from .write.link_questions import LinkQuestions
-from .write.writes import WriteRequests
+from .metrics import Metric
+from .operators.view_changes import ViewResult
+from .requests.background.consumer_lag import ConsumerLag
+from .requests.feed.watching import CHECKPOINT_S, Watch
+from .requests.peers import Peers
+from .requests.pubsub import PubSub
+from .requests.queues.blocked import BlockedClients
+from .requests.queues.confirmations import Confirmations
+from .requests.read_state import Declined, ReadState
+from .requests.reads import ReadRequests
+from .requests.session.parts import RedisSession
+from .requests.session_past import SessionPast
+from .requests.site_rules import SiteRules
+from .requests.steps.barriers import Barriers
+from .requests.steps.http_steps import HttpSteps
+from .requests.steps.node_steps import NodeSteps
+from .requests.steps.routes import StepRoutes
+from .requests.steps.running import StepRunner
+from .requests.steps.step_requests import StepRequests
+from .requests.tokens import ClientTokens
+from .requests.write.link_questions import LinkQuestions
+from .requests.write.writes import WriteRequests
 
 
 class MembersApi(Protocol):

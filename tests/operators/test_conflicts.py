@@ -27,7 +27,7 @@ from twisted_kvs.core.queries.losers import lost_versions
 from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.versions import Version
 from twisted_kvs.node import Node
-from twisted_kvs.requests.status import conflicts
+from twisted_kvs.operators import conflicts
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
 
 ALL = AskLosses()

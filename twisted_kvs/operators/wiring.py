@@ -7,17 +7,17 @@ from twisted_kvs.eviction.wiring import EvictionParts
 from twisted_kvs.metrics import Parts
 from twisted_kvs.replication.messaging.answerers import Answerers
 from twisted_kvs.replication.wiring import ReplicationParts
-from twisted_kvs.requests.status.conflicts import Conflicts
-from twisted_kvs.requests.status.first_contact import FirstContact
-from twisted_kvs.requests.status.key_counts import KeyCounter
-from twisted_kvs.requests.status.member_status import MemberStatus
-from twisted_kvs.requests.status.outage_trends import OutageTrends
-from twisted_kvs.requests.status.peer_status import PeerStatus
-from twisted_kvs.requests.status.reports import NodeStatus
-from twisted_kvs.requests.status.store_status import StoreStatus
-from twisted_kvs.requests.view_changes import ViewRequests
+from twisted_kvs.requests.wiring.requests import RequestParts
 
-from .requests import RequestParts
+from .conflicts import Conflicts
+from .first_contact import FirstContact
+from .key_counts import KeyCounter
+from .member_status import MemberStatus
+from .outage_trends import OutageTrends
+from .peer_status import PeerStatus
+from .reports import NodeStatus
+from .store_status import StoreStatus
+from .view_changes import ViewRequests
 
 
 class OperatorParts(Parts):

@@ -32,13 +32,7 @@ from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.keys.databases import database_and_name, is_encoded, ranges_of
 from twisted_kvs.core.keys.rows import head_of, is_internal
-from twisted_kvs.core.messages.losses import (
-    BYTES_MAX,
-    AskLosses,
-    Loss,
-    Losses,
-    newest,
-)
+from twisted_kvs.core.messages.losses import BYTES_MAX, AskLosses, Loss, Losses, newest
 from twisted_kvs.core.pages.paths import following, pages_of
 from twisted_kvs.core.pages.tree import PageTree
 from twisted_kvs.core.queries.losers import ITEMS, lost_items, lost_versions

@@ -12,7 +12,7 @@ from tests.web.fakes import RawClient
 from tests.web.metrics_case import MetricsCase
 from twisted_kvs.cli.admin.status_table import status_table
 from twisted_kvs.groups.merged_status import machine_status
-from twisted_kvs.requests.status import outage_trends
+from twisted_kvs.operators import outage_trends
 from twisted_kvs.simulation.world.disk import SimulatedDisk
 
 FREE = 10**9

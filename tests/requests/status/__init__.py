@@ -1,1 +1,0 @@
-"""Tests of ``twisted_kvs.requests.status``."""

@@ -1,0 +1,1 @@
+"""What a node tells its operators, and their changes of the membership."""

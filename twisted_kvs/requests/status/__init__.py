@@ -1,1 +1,0 @@
-"""What a node reports about itself and its peers."""
