@@ -13,7 +13,7 @@ from itertools import islice
 from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
-from twisted_kvs.links.link import REPORT_S
+from twisted_kvs.links.calls.reports import REPORT_S
 from twisted_kvs.links.link_file import LinkFile
 
 from .processes import READY_S, Node, Sandbox, start_node

@@ -15,8 +15,7 @@ from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.core.keys.link_rules import RULES_MAX, LinkRules, Rule
 from twisted_kvs.service.configuration.text_files import read_text
 
-from .calls.reports import Route
-from .link import REPORT_S
+from .calls.reports import REPORT_S, Route
 
 URL_PATH = r"(/[A-Za-z0-9._~%+@:=-]+)*"
 """The path under which a web server passes requests on to head office."""

@@ -10,6 +10,8 @@ from . import checks, mirrors, pieces, queues, reports
 from .base import Answer, Call, answer_type
 from .mirrors import Follow, Page
 
+ROLES = "head office", "the shop"
+"""The names of the two ends in messages."""
 ANSWERS: dict[type, object] = {
     call: answer_type(call)
     for subject in (reports, mirrors, checks, queues, pieces)

@@ -44,6 +44,7 @@ from msgspec.structs import replace
 
 from twisted_kvs.core.errors import CapReached, NotServing, TooLarge
 from twisted_kvs.core.keys.link_rules import Rule
+from twisted_kvs.links.calls.ends import ROLES
 from twisted_kvs.links.calls.queues import (
     BYTES_MAX,
     ELEMENTS_MAX,
@@ -55,7 +56,6 @@ from twisted_kvs.links.calls.queues import (
     Offered,
     WouldAccept,
 )
-from twisted_kvs.links.transfer import ROLES
 
 from .store import Command, LinkStore, Record, fields_of, record_key
 
