@@ -23,7 +23,7 @@ import msgspec
 from twisted_kvs.core.formats.protocol import LAST_RELEASE
 from twisted_kvs.core.keys.link_rules import Rule
 from twisted_kvs.links.calls.reports import REPORT_S
-from twisted_kvs.links.link import LINK_POLL_S
+from twisted_kvs.links.shop.link import LINK_POLL_S
 from twisted_kvs.links.status import LinkStatus
 
 from .alternatives import unpack_release

@@ -3,7 +3,7 @@ Many shops in one process: ``python -m bench.shops HOST:PORT COUNT [alike]``.
 
 Each runs the real ``Link``, so head office gets the requests of a real shop, with its
 backoff and pacing.  Only the two ends are cheap: the shop stores nothing but records,
-and asyncio dials head office, with connections kept as in ``links/dialling/``.
+and asyncio dials head office, with connections kept as in ``links/shop/dialling/``.
 
 With ``alike``, only the first shop copies the prices, and the others begin with its
 record.  They also share head office's answers to their first check.  Else the start
@@ -44,7 +44,7 @@ from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.errors import KVSError, PeerUnreachable, error_of
 from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.keys.link_rules import Rule
-from twisted_kvs.links import gzip_messages
+from twisted_kvs.links.calls import gzip_messages
 from twisted_kvs.links.calls.base import Call
 from twisted_kvs.links.calls.checks import CompareRanges, ListRanges, Range, Ranges
 from twisted_kvs.links.calls.ends import ANSWERS, Closed
@@ -64,11 +64,11 @@ from twisted_kvs.links.calls.mirrors import (
 )
 from twisted_kvs.links.calls.queues import Batch, LastReceived, Offer, Offered
 from twisted_kvs.links.calls.reports import Report, Reported
-from twisted_kvs.links.dialling.remote_office import ANSWER_S, CONNECT_S
 from twisted_kvs.links.fleet.allowance import Allowance
 from twisted_kvs.links.fleet.follower import Follower, Learned
-from twisted_kvs.links.link import Link
-from twisted_kvs.links.transfer import World
+from twisted_kvs.links.shop.dialling.remote_office import ANSWER_S, CONNECT_S
+from twisted_kvs.links.shop.link import Link
+from twisted_kvs.links.shop.transfer import World
 from twisted_kvs.peers.sockets.tls import PATIENT
 from twisted_kvs.web.link_api import GZIP, PATH
 

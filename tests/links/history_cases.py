@@ -7,12 +7,12 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.commands import list_chunks
-from twisted_kvs.links import queues
 from twisted_kvs.links.ends import digests, store, walks
 from twisted_kvs.links.ends import mirrors as mirror_end
 from twisted_kvs.links.ends import queues as queue_end
-from twisted_kvs.links.mirrors import large_values
-from twisted_kvs.links.mirrors import mirror as mirrors
+from twisted_kvs.links.shop import queues
+from twisted_kvs.links.shop.mirrors import large_values
+from twisted_kvs.links.shop.mirrors import mirror as mirrors
 from twisted_kvs.requests.feed import watching
 
 from .histories.play import Play

@@ -7,7 +7,7 @@ from typing import Any
 from twisted.internet.defer import ensureDeferred
 
 from tests.links.chain import ChainCase, Cluster
-from twisted_kvs.links import gzip_messages
+from twisted_kvs.links.calls import gzip_messages
 from twisted_kvs.links.ends.store import LinkStore
 
 COUNT = 3000

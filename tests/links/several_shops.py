@@ -11,8 +11,8 @@ from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 from twisted_kvs.core.messages.link_changes import ChangedLinks, LinkChange, LinkRemoval
 from twisted_kvs.links.ends.store import LinkStore
 from twisted_kvs.links.fleet.shops import Shop
-from twisted_kvs.links.fleet_commands import FleetCommands
-from twisted_kvs.links.registry import Registry
+from twisted_kvs.links.office.fleet_commands import FleetCommands
+from twisted_kvs.links.office.registry import Registry
 from twisted_kvs.links.status import LinkStatus
 
 from .chain import RULES, Chain, ChainCase

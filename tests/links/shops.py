@@ -13,7 +13,7 @@ from twisted_kvs import tap
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 from twisted_kvs.core.release import RELEASE
-from twisted_kvs.links import gzip_messages
+from twisted_kvs.links.calls import gzip_messages
 from twisted_kvs.links.calls.reports import Hold, Report, RuleStatus
 
 from .chain import RULES

@@ -7,8 +7,8 @@ from msgspec import Raw
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.errors import TooLarge
-from twisted_kvs.links.call_shapes import MARKS_MAX, check_shape
 from twisted_kvs.links.calls.mirrors import Apply, Change, FindMissing, Progress, Stored
+from twisted_kvs.links.office.call_shapes import MARKS_MAX, check_shape
 
 from .chain import RULES
 

@@ -19,13 +19,13 @@ from zope.interface import directlyProvides
 from tests.memory_network import MemoryNetwork
 from twisted_kvs.core.errors import BadConfiguration, PeerUnreachable, TooLarge
 from twisted_kvs.core.keys.link_rules import Rule
-from twisted_kvs.links import gzip_messages
+from twisted_kvs.links.calls import gzip_messages
 from twisted_kvs.links.calls.ends import Closed, RequestTooLarge
 from twisted_kvs.links.calls.mirrors import Follow, Page
 from twisted_kvs.links.calls.queues import Accept, Batch, LastReceived
-from twisted_kvs.links.dialling.remote_office import RemoteOffice
-from twisted_kvs.links.fleet.ways import Way
 from twisted_kvs.links.link_file import LinkFile
+from twisted_kvs.links.shop.dialling.remote_office import RemoteOffice
+from twisted_kvs.links.shop.ways import Way
 from twisted_kvs.peers.sockets.tls import OneProtocol, TlsServer
 from twisted_kvs.service.configuration.link_proxy import parse_link_proxy
 

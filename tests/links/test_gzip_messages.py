@@ -8,7 +8,7 @@ import random
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.errors import BadRequest, TooLarge
-from twisted_kvs.links.gzip_messages import Splitter, only_message
+from twisted_kvs.links.calls.gzip_messages import Splitter, only_message
 
 
 class OnlyMessageTests(SynchronousTestCase):

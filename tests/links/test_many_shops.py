@@ -8,8 +8,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_kvs.core.keys.link_rules import LinkRules
 from twisted_kvs.links.ends.store import LinkStore
 from twisted_kvs.links.fleet import overlaps
-from twisted_kvs.links.office import CALLS_MAX
-from twisted_kvs.links.registry import KNOWN_S, Records, Registry
+from twisted_kvs.links.office.office import CALLS_MAX
+from twisted_kvs.links.office.registry import KNOWN_S, Records, Registry
 
 from .chain import ChainCase
 

@@ -12,8 +12,7 @@ from msgspec.structs import replace
 from tests.groups.machines import MachinesCase, Reply
 from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
 from twisted_kvs.core.keys.link_rules import KINDS, Rule
-from twisted_kvs.links import gzip_messages
-from twisted_kvs.links.calls import checks, pieces
+from twisted_kvs.links.calls import checks, gzip_messages, pieces
 from twisted_kvs.links.calls.base import RuleCall
 from twisted_kvs.links.calls.ends import ANSWERS
 from twisted_kvs.links.calls.mirrors import (

@@ -20,8 +20,9 @@ from twisted_kvs.core.errors import (
 )
 from twisted_kvs.core.keys.link_rules import MESSAGE_BYTES_MAX, Rule
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.links import gzip_messages
+from twisted_kvs.links.calls import gzip_messages
 from twisted_kvs.links.calls.base import Call, RuleCall
+from twisted_kvs.links.calls.downloads import Download
 from twisted_kvs.links.calls.ends import ANSWERS
 from twisted_kvs.links.calls.mirrors import Follow, Load, Page
 from twisted_kvs.links.calls.pieces import (
@@ -34,7 +35,6 @@ from twisted_kvs.links.calls.pieces import (
 )
 from twisted_kvs.links.calls.queues import Accept, Batch, LastReceived, Offer
 from twisted_kvs.links.ends.pieces import UPLOAD_TTL_S
-from twisted_kvs.links.line.downloads import Download
 
 PULL, PUSH, SEND, RECEIVE = RULES.rules()
 ELEMENT = Random(0).randbytes(10_000)

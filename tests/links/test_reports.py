@@ -28,7 +28,7 @@ from twisted_kvs.links.calls.reports import (
     Report,
     RuleStatus,
 )
-from twisted_kvs.links.check_turns import TURN_S, TURNS_MAX
+from twisted_kvs.links.ends.check_turns import TURN_S, TURNS_MAX
 from twisted_kvs.links.node_links import SURVEY_S
 
 PULL, *_ = RULES.rules()

@@ -13,7 +13,7 @@ from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 from twisted_kvs.core.messages.link_changes import LinkRemoval
 from twisted_kvs.links.ends.store import LinkStore
 from twisted_kvs.links.fleet.shops import Shop
-from twisted_kvs.links.registry import Registry
+from twisted_kvs.links.office.registry import Registry
 
 from .chain import RULES
 from .import_cases import ImportCase

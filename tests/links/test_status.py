@@ -17,7 +17,7 @@ from twisted_kvs.links.ends import backlogs
 from twisted_kvs.links.ends.backlogs import Backlogs
 from twisted_kvs.links.ends.mirrors import MirrorEnd
 from twisted_kvs.links.ends.store import LinkStore
-from twisted_kvs.links.line.line import REFUSAL_S
+from twisted_kvs.links.shop.line.line import REFUSAL_S
 from twisted_kvs.web.link_api import Check
 
 PULL, PUSH, SEND, RECEIVE = RULES.rules()

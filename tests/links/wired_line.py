@@ -20,11 +20,11 @@ from zope.interface import directlyProvides
 
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.keys.link_rules import LinkRules
-from twisted_kvs.links import gzip_messages
+from twisted_kvs.links.calls import gzip_messages
 from twisted_kvs.links.calls.base import Call
 from twisted_kvs.links.calls.ends import ANSWERS
 from twisted_kvs.links.link_file import LinkFile
-from twisted_kvs.links.service import LinkService
+from twisted_kvs.links.shop.service import LinkService
 from twisted_kvs.node import Node
 from twisted_kvs.peers.sockets.tls import TlsServer
 

@@ -14,12 +14,12 @@ elements of a list, each once and in order.  For the shop ``shop7``::
     --send orders     queue    orders      ->   orders
     --receive jobs    queue    jobs        <-   shop7:jobs
 
-The shop's primary runs all rules, in both directions (``service.py``, ``link.py``,
-``mirrors/``, ``queues.py``).  Head office only answers.  A rule sends the calls of
-``calls/`` to its source and its target, the two ends.  A call to head office passes
-``line/``, which fits it to a slow line, then ``dialling/`` and ``office.py``.  In both
-clusters, ``ends/`` answers it with ordinary reads and writes.  ``fleet/`` lets head
-office change the rules of running shops.
+The shop's primary runs all rules, in both directions (``shop/``).  Head office only
+answers (``office/``).  A rule sends the calls of ``calls/`` to its source and its
+target, the two ends.  A call to head office passes ``shop/line/``, which fits it to a
+slow line, then ``shop/dialling/`` and ``office/office.py``.  In both clusters,
+``ends/`` answers it with ordinary reads and writes.  ``fleet/`` lets head office change
+the rules of running shops.
 
 Each rule has a record of its progress, in a key that begins with ``~link:``.  Each
 write at a target also replaces that record, on the condition that it is unchanged.  So

@@ -30,11 +30,11 @@ from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 from twisted_kvs.core.messages.link_changes import LinkChange
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.queries.linked_keys import SHOPS
-from twisted_kvs.links import queues
 from twisted_kvs.links.calls.reports import Choice
 from twisted_kvs.links.ends.store import decoded
 from twisted_kvs.links.fleet.follower import Learned
 from twisted_kvs.links.fleet.shops import Shop
+from twisted_kvs.links.shop import queues
 from twisted_kvs.node import Node
 from twisted_kvs.web.link_api import Resume
 

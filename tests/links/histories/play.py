@@ -13,9 +13,9 @@ from twisted.trial.unittest import FailTest
 from tests.links.chain import RULES, Chain, Cluster
 from twisted_kvs.core.errors import ConditionFailed
 from twisted_kvs.core.settings import PageSize, Settings
-from twisted_kvs.links import queues
 from twisted_kvs.links.calls.base import Call
 from twisted_kvs.links.calls.reports import Choice, Report
+from twisted_kvs.links.shop import queues
 from twisted_kvs.node import Node
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
 from twisted_kvs.web.link_api import Resume

@@ -15,7 +15,7 @@ from tests.hosts.clocks import TWISTD, WallClock
 from tests.process.asking import Answer, ask
 from twisted_kvs.core.auth.link_tokens import DAY_S
 from twisted_kvs.core.keys.link_rules import Rule
-from twisted_kvs.links import gzip_messages
+from twisted_kvs.links.calls import gzip_messages
 from twisted_kvs.links.calls.mirrors import Follow, ListNames
 from twisted_kvs.links.calls.queues import Batch, Offer
 from twisted_kvs.links.ends.mirrors import CHECKPOINT_S

@@ -28,7 +28,7 @@ The source cannot simply pop two elements when the batch has arrived.  Celery pu
 back with ``RPUSH``, so two pops could lose such tasks, and ``b`` and ``c`` would travel
 again.  So the source searches its list for the digests, and uses ``LREM``.
 
-``dispatch.answer`` calls ``QueueEnd`` for the calls of ``links/queues.py``.
+``dispatch.answer`` calls ``QueueEnd`` for the calls of ``links/shop/queues.py``.
 ``test_an_element_pushed_past_a_batch`` in ``tests/links/test_queues.py`` plays such an
 ``RPUSH``.  See ``docs/reference/links.md#queues``.
 """

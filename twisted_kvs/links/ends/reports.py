@@ -34,7 +34,6 @@ from twisted_kvs.links.calls.reports import (
     RulePause,
     RuleStatus,
 )
-from twisted_kvs.links.check_turns import CheckTurns
 from twisted_kvs.links.fleet.shops import Shop
 from twisted_kvs.links.status import (
     LinkStatus,
@@ -45,6 +44,7 @@ from twisted_kvs.links.status import (
 )
 
 from .backlogs import Backlogs
+from .check_turns import CheckTurns
 from .pauses import with_pause
 from .store import Command, LinkStore, decoded, record_key, value_of
 

@@ -3,7 +3,7 @@ Answers a routed read at this replica, for its own client or for a node that has
 forwarded the read.
 
 The read first waits for all writes that it must see: those within its staleness bound,
-and those of its payload.  ``local/durable_reads.py`` then reads the store.
+and those of its payload.  ``store_reads/durable_reads.py`` then reads the store.
 
 Rule: R14, read.
 """

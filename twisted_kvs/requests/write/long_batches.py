@@ -1,6 +1,6 @@
 """
 Creates the versions of a long step's writes in slices, and applies them in one turn, so
-that no client sees only some of them.  ``local/long_steps.py`` explains long steps.
+that no client sees only some of them.  ``execution/long_steps.py`` explains long steps.
 
 Rules: R44, blocked clients; R49, late elements; R52, long steps.
 """

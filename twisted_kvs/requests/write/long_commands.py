@@ -1,6 +1,6 @@
 """
-Runs the commands of a long step (``local/long_steps.py``) that may write.  It ends or
-restarts the step when this node may no longer write for it, as after a failover.
+Runs the commands of a long step (``execution/long_steps.py``) that may write.  It ends
+or restarts the step when this node may no longer write for it, as after a failover.
 
 Rules: R22, repeated requests; R43, pops; R48, ordered keys and ids; R52, long steps.
 """

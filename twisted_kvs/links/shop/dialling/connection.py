@@ -23,8 +23,8 @@ from twisted.web.client import URI, ResponseDone
 from twisted.web.http import PotentialDataLoss
 from twisted.web.http_headers import Headers
 
-from twisted_kvs.links.fleet.ways import Way
 from twisted_kvs.links.link_file import parse_certificates
+from twisted_kvs.links.shop.ways import Way
 from twisted_kvs.peers.sockets.direct_send import EagerSender
 from twisted_kvs.peers.sockets.tls import PATIENT, OneProtocol
 from twisted_kvs.service.configuration.link_proxy import LinkProxy

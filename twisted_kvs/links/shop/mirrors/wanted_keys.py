@@ -33,7 +33,7 @@ from typing import NamedTuple
 
 from twisted_kvs.core.messages.requests import KEYS_MAX
 from twisted_kvs.links.calls.mirrors import NEVER, AskRoom, Room
-from twisted_kvs.links.transfer import Transfer, retry_after_s
+from twisted_kvs.links.shop.transfer import Transfer, retry_after_s
 
 BLOCKED_MAX = 100_000
 """How many names wait for room.  Of further keys only the number is kept."""

@@ -16,7 +16,7 @@ import msgspec
 from twisted_kvs.core.errors import BadRequest, TooLarge
 from twisted_kvs.core.keys.link_rules import MESSAGE_BYTES_MAX
 
-from .calls.pieces import Piece, PutPiece
+from .pieces import Piece, PutPiece
 
 _GZIP_WBITS = 31
 _SLICE_BYTES = 4096

@@ -24,15 +24,15 @@ from twisted_kvs.core.errors import (
     Unauthorized,
     error_of,
 )
-from twisted_kvs.links import gzip_messages
+from twisted_kvs.links.calls import gzip_messages
 from twisted_kvs.links.calls.base import Answer, Call
 from twisted_kvs.links.calls.ends import ANSWERS, Closed, RequestTooLarge
 from twisted_kvs.links.calls.mirrors import Follow, Page
 from twisted_kvs.links.calls.reports import Route
 from twisted_kvs.links.ends.feeds import ReadAhead
 from twisted_kvs.links.ends.mirrors import CHECKPOINT_S
-from twisted_kvs.links.fleet.ways import Way, ways_of
 from twisted_kvs.links.link_file import LinkFile, check_route
+from twisted_kvs.links.shop.ways import Way, ways_of
 from twisted_kvs.runtime.timer import Timer
 from twisted_kvs.service.configuration.link_proxy import LinkProxy
 from twisted_kvs.service.configuration.variables import LINK_PROXY

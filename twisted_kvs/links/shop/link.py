@@ -24,7 +24,7 @@ choices, requests for a check of the mirrors, new rules and addresses, and wheth
 another cluster uses the link's file.  Rules start and stop while the others keep
 running.
 
-``LinkService`` (``links/service.py``) calls ``Link.run`` when its node becomes the
+``LinkService`` (``links/shop/service.py``) calls ``Link.run`` when its node becomes the
 shop's primary.  This module does no I/O.
 
 The case is ``test_a_restored_shop`` in ``tests/links/test_holds.py``.  See
@@ -47,9 +47,8 @@ from twisted_kvs.core.errors import ConditionFailed, KVSError, PeerError, Writes
 from twisted_kvs.core.formats.protocol import LAST_RELEASE, PROTOCOL_MIN
 from twisted_kvs.core.keys.link_rules import Rule
 from twisted_kvs.core.release import RELEASE
-
-from .calls.ends import ROLES, Closed, End, RequestTooLarge
-from .calls.reports import (
+from twisted_kvs.links.calls.ends import ROLES, Closed, End, RequestTooLarge
+from twisted_kvs.links.calls.reports import (
     REPORT_BYTES_MAX,
     REPORT_S,
     TEXT_MAX,
@@ -63,12 +62,13 @@ from .calls.reports import (
     Setup,
     State,
 )
+from twisted_kvs.links.fleet.follower import Follower, Router
+from twisted_kvs.links.status import OTHER_MACHINE, SHARED_FILE, WAITS_FOR_TURN
+
 from .clocks import Clocks
-from .fleet.follower import Follower, Router
 from .line.line import REFUSAL_S, Line
 from .mirrors.mirror import Mirror
 from .queues import IDLE_S, Queue
-from .status import OTHER_MACHINE, SHARED_FILE, WAITS_FOR_TURN
 from .transfer import Terms, Transfer, World
 from .tries import RETRY_MAX_S, UNREACHABLE, Tries, backoff_s
 

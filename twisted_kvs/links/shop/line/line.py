@@ -49,8 +49,9 @@ from twisted_kvs.core.errors import (
     Unauthorized,
 )
 from twisted_kvs.core.keys.link_rules import Rule
-from twisted_kvs.links import gzip_messages
+from twisted_kvs.links.calls import gzip_messages
 from twisted_kvs.links.calls.base import Answer, Call, RuleCall
+from twisted_kvs.links.calls.downloads import Download
 from twisted_kvs.links.calls.ends import (
     ANSWERS,
     AnswerTooLong,
@@ -66,9 +67,8 @@ from twisted_kvs.links.calls.pieces import (
     PutPiece,
     RunUpload,
 )
-from twisted_kvs.links.transfer import Terms, World
+from twisted_kvs.links.shop.transfer import Terms, World
 
-from .downloads import Download
 from .paced_feeds import PacedFeed
 from .throughput import WINDOW_BYTES_MIN, Throughput
 from .upload_room import beginning_of

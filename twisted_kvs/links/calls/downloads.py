@@ -35,14 +35,9 @@ import msgspec
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.keys.link_rules import MESSAGE_BYTES_MAX
 from twisted_kvs.core.lru_cache import LruCache
-from twisted_kvs.links.calls.base import RuleCall
-from twisted_kvs.links.calls.pieces import (
-    PIECE_BYTES_MIN,
-    VERSIONS_MAX,
-    FetchPiece,
-    Piece,
-    digest_of,
-)
+
+from .base import RuleCall
+from .pieces import PIECE_BYTES_MIN, VERSIONS_MAX, FetchPiece, Piece, digest_of
 
 PIECE_BYTES_MAX, TEXT_BYTES_MAX = 512 * 1024, 4 * 2**20
 """The limits for a piece, after and before compression.  Head office's other clients

@@ -45,9 +45,8 @@ from twisted_kvs.core.errors import (
     TooLarge,
     WritesMissing,
 )
-
-from .calls.ends import Feed
-from .calls.queues import (
+from twisted_kvs.links.calls.ends import Feed
+from twisted_kvs.links.calls.queues import (
     ELEMENTS_MAX,
     Accept,
     Batch,
@@ -57,7 +56,8 @@ from .calls.queues import (
     Offered,
     WouldAccept,
 )
-from .calls.reports import Choice, Hold
+from twisted_kvs.links.calls.reports import Choice, Hold
+
 from .transfer import FRESH_S, Transfer, retry_after_s
 
 AWAY_S = 30.0

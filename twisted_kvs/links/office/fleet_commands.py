@@ -19,15 +19,15 @@ from twisted_kvs.core.messages.link_changes import (
     LinkRemoval,
 )
 from twisted_kvs.core.messages.requests import Write
+from twisted_kvs.links.calls.reports import Route
+from twisted_kvs.links.ends.reports import LinkReports
+from twisted_kvs.links.ends.store import record_key
+from twisted_kvs.links.fleet import changes
+from twisted_kvs.links.fleet.overlaps import Claim, claims_of, overlaps
+from twisted_kvs.links.fleet.setup_ids import SetupIds
+from twisted_kvs.links.fleet.shops import Shop
+from twisted_kvs.links.link_file import check_route
 
-from .calls.reports import Route
-from .ends.reports import LinkReports
-from .ends.store import record_key
-from .fleet import changes
-from .fleet.overlaps import Claim, claims_of, overlaps
-from .fleet.setup_ids import SetupIds
-from .fleet.shops import Shop
-from .link_file import check_route
 from .registry import BATCH_WRITES, Records, Registry
 
 DELETING_S = 2.0

@@ -44,26 +44,33 @@ from twisted_kvs.core.errors import (
 from twisted_kvs.core.keys.link_rules import MESSAGE_BYTES_MAX, Rule
 from twisted_kvs.core.messages.results import Watched
 from twisted_kvs.limits.admission import BoundedCounter
+from twisted_kvs.links.calls import gzip_messages
+from twisted_kvs.links.calls.base import Call, RuleCall
+from twisted_kvs.links.calls.downloads import TEXT_BYTES_MAX, LongAnswers
+from twisted_kvs.links.calls.ends import ANSWERS, AnswerTooLong
+from twisted_kvs.links.calls.mirrors import Follow, Page
+from twisted_kvs.links.calls.pieces import (
+    WINDOW_S,
+    BeginUpload,
+    FetchPiece,
+    Piece,
+    PutPiece,
+    RunUpload,
+)
+from twisted_kvs.links.calls.queues import Accept, Confirm, LastReceived
+from twisted_kvs.links.calls.reports import Report, Reported, RulePause
+from twisted_kvs.links.ends.feeds import Pages
+from twisted_kvs.links.ends.local import LocalEnd
+from twisted_kvs.links.ends.pieces import UploadEnd
+from twisted_kvs.links.ends.reports import LinkReports
+from twisted_kvs.links.ends.store import LinkStore, shielded
+from twisted_kvs.links.fleet.shops import OUTDATED, Shop
 from twisted_kvs.runtime.turn_budget import TurnBudget
 from twisted_kvs.service.auth_file import AuthFile
 from twisted_kvs.web.api import Answer, Stream
 from twisted_kvs.web.link_api import GZIP
 
-from . import gzip_messages
 from .call_shapes import check_shape
-from .calls.base import Call, RuleCall
-from .calls.ends import ANSWERS, AnswerTooLong
-from .calls.mirrors import Follow, Page
-from .calls.pieces import WINDOW_S, BeginUpload, FetchPiece, Piece, PutPiece, RunUpload
-from .calls.queues import Accept, Confirm, LastReceived
-from .calls.reports import Report, Reported, RulePause
-from .ends.feeds import Pages
-from .ends.local import LocalEnd
-from .ends.pieces import UploadEnd
-from .ends.reports import LinkReports
-from .ends.store import LinkStore, shielded
-from .fleet.shops import OUTDATED, Shop
-from .line.downloads import TEXT_BYTES_MAX, LongAnswers
 from .quotas import store_for
 from .registry import Registry
 

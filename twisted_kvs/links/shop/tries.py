@@ -28,8 +28,8 @@ from twisted_kvs.core.errors import (
     Unauthorized,
     WritesMissing,
 )
+from twisted_kvs.links.calls.reports import Hold
 
-from .calls.reports import Hold
 from .transfer import Transfer
 
 RETRY_S, RETRY_MAX_S, HELD_RETRY_MAX_S = 0.25, 15.0, 120.0

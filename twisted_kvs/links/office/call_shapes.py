@@ -3,8 +3,8 @@ Refuses a shop's call with too many items before head office decodes it.
 
 A list of three million empty batches takes 40 kB in gzip.  msgspec checks a list's
 ``max_length`` only after it has decoded the list, which stalls head office for seconds.
-So ``links/office.py`` first calls ``check_shape``, which counts the marks of the JSON
-text: commas, and opening brackets and braces.
+So ``links/office/office.py`` first calls ``check_shape``, which counts the marks of the
+JSON text: commas, and opening brackets and braces.
 
 A mirrored JSON document may have millions of marks, too.  It is valid, and stays
 undecoded.  So the marks in the strings and raw values of a call do not count.
@@ -21,9 +21,8 @@ import msgspec
 from msgspec import Raw, inspect
 
 from twisted_kvs.core.errors import TooLarge
-
-from .calls.ends import ANSWERS
-from .gzip_messages import decode
+from twisted_kvs.links.calls.ends import ANSWERS
+from twisted_kvs.links.calls.gzip_messages import decode
 
 MARKS_MAX = 250_000
 """

@@ -52,7 +52,7 @@ from twisted_kvs.links.calls.mirrors import (
     ReadKeys,
 )
 from twisted_kvs.links.calls.reports import Choice, Hold
-from twisted_kvs.links.transfer import FRESH_S, Transfer
+from twisted_kvs.links.shop.transfer import FRESH_S, Transfer
 
 from .checks import Check
 from .large_values import LargeValues

@@ -39,7 +39,7 @@ from twisted_kvs.links.calls.checks import (
     ListDigests,
     ListRanges,
 )
-from twisted_kvs.links.transfer import Transfer
+from twisted_kvs.links.shop.transfer import Transfer
 
 from .wanted_keys import Want, WantedKeys
 

@@ -19,22 +19,22 @@ from twisted.logger import Logger, LogLevel
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.errors import KVSError
+from twisted_kvs.links.calls.reports import RuleStatus
+from twisted_kvs.links.ends.local import LocalEnd
+from twisted_kvs.links.ends.reports import LinkReports
+from twisted_kvs.links.ends.sealed import SealedStore
+from twisted_kvs.links.ends.setups import ShopMemory
+from twisted_kvs.links.ends.store import LinkStore, record_key, shielded
+from twisted_kvs.links.fleet.allowance import Allowance
+from twisted_kvs.links.fleet.follower import Follower
+from twisted_kvs.links.link_file import LinkFile
+from twisted_kvs.links.status import StoredReport
 from twisted_kvs.node_api import NodeApi
 from twisted_kvs.service.configuration.link_proxy import LinkProxy
 
-from .calls.reports import RuleStatus
 from .dialling.remote_office import RemoteOffice
-from .ends.local import LocalEnd
-from .ends.reports import LinkReports
-from .ends.sealed import SealedStore
-from .ends.setups import ShopMemory
-from .ends.store import LinkStore, record_key, shielded
-from .fleet.allowance import Allowance
-from .fleet.follower import Follower
-from .fleet.router import ProvingRouter
 from .link import Link
-from .link_file import LinkFile
-from .status import StoredReport
+from .router import ProvingRouter
 from .transfer import World
 
 POLL_S = 0.25

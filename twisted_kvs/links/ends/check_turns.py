@@ -13,7 +13,7 @@ calls ``may_hear`` for each report.  ``test_shops_take_turns`` in
 
 from __future__ import annotations
 
-from .calls.reports import Report
+from twisted_kvs.links.calls.reports import Report
 
 TURNS_MAX = 4
 """How many shops may check at once, at each node of head office."""

@@ -19,7 +19,7 @@ minutes.  So head office announces a long page, and the shop fetches it in piece
 does not arrive in time.
 
 ``Line.follow`` returns a ``PacedFeed`` for each ``--pull`` and ``--receive``.  Head
-office's half is ``_FeedBody`` in ``links/office.py``.  This module does no I/O.
+office's half is ``_FeedBody`` in ``links/office/office.py``.  This module does no I/O.
 
 The cases are ``test_a_line_that_becomes_slow`` and
 ``test_a_long_page_on_a_line_that_was_fast`` in ``tests/links/test_slow_lines.py``.
@@ -35,14 +35,14 @@ from msgspec.structs import replace
 
 from twisted_kvs.core.errors import PeerError
 from twisted_kvs.core.keys.link_rules import Rule
-from twisted_kvs.links import gzip_messages
+from twisted_kvs.links.calls import gzip_messages
 from twisted_kvs.links.calls.base import RuleCall
+from twisted_kvs.links.calls.downloads import Download
 from twisted_kvs.links.calls.ends import AnswerTooLong, Closed, End, Feed
 from twisted_kvs.links.calls.mirrors import Change, Follow, Page
 from twisted_kvs.links.calls.pieces import WINDOW_S
-from twisted_kvs.links.transfer import Terms, World
+from twisted_kvs.links.shop.transfer import Terms, World
 
-from .downloads import Download
 from .throughput import WINDOW_BYTES_MIN, Throughput
 
 LATE_S = 2 * WINDOW_S

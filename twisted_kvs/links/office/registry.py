@@ -38,12 +38,17 @@ from twisted_kvs.core.keys.databases import encoded_key
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.queries.linked_keys import SHOPS, SHOPS_VERSION
-
-from .calls.reports import Report, Route, Setup
-from .ends.setups import forgetting
-from .ends.store import LinkStore, decoded, record_key, shielded, value_of
-from .fleet import changes
-from .fleet.shops import Shop
+from twisted_kvs.links.calls.reports import Report, Route, Setup
+from twisted_kvs.links.ends.setups import forgetting
+from twisted_kvs.links.ends.store import (
+    LinkStore,
+    decoded,
+    record_key,
+    shielded,
+    value_of,
+)
+from twisted_kvs.links.fleet import changes
+from twisted_kvs.links.fleet.shops import Shop
 
 BATCH_WRITES = 100
 """A change of all shops goes in batches, so that other clients need not wait."""

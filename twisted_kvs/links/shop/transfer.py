@@ -15,10 +15,9 @@ from random import Random
 from typing import NamedTuple
 
 from twisted_kvs.core.keys.link_rules import Rule
-
-from .calls.ends import ROLES, End, Feed
-from .calls.mirrors import Follow
-from .calls.reports import Choice, Hold
+from twisted_kvs.links.calls.ends import ROLES, End, Feed
+from twisted_kvs.links.calls.mirrors import Follow
+from twisted_kvs.links.calls.reports import Choice, Hold
 
 FRESH_S = 2.0
 """A rule has caught up if its target has all changes but those of this long."""

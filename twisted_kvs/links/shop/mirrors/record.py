@@ -44,8 +44,8 @@ from twisted_kvs.links.calls.mirrors import (
     Update,
     Updated,
 )
-from twisted_kvs.links.line.upload_room import update_what_fits
-from twisted_kvs.links.transfer import Transfer
+from twisted_kvs.links.shop.line.upload_room import update_what_fits
+from twisted_kvs.links.shop.transfer import Transfer
 
 
 class Found(Enum):

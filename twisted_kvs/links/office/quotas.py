@@ -20,12 +20,11 @@ from twisted_kvs.core.keys.databases import encoded_key, ranges_of
 from twisted_kvs.core.keys.link_rules import Rule
 from twisted_kvs.core.keys.validation import stored_key
 from twisted_kvs.core.messages.quotas import Holding, Quota, UsageQuestion
-
-from .calls.base import Call, RuleCall
-from .calls.mirrors import Apply
-from .ends.mirrors import MirrorEnd
-from .ends.store import LinkStore, shielded
-from .fleet.shops import Shop
+from twisted_kvs.links.calls.base import Call, RuleCall
+from twisted_kvs.links.calls.mirrors import Apply
+from twisted_kvs.links.ends.mirrors import MirrorEnd
+from twisted_kvs.links.ends.store import LinkStore, shielded
+from twisted_kvs.links.fleet.shops import Shop
 
 IDLE_AGE_MAX_S = 300.0
 """The metrics renew a size only when it is this old, so an idle fleet costs little."""

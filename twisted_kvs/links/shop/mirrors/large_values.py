@@ -60,7 +60,7 @@ from twisted_kvs.links.calls.mirrors import (
     ReadPart,
     Updated,
 )
-from twisted_kvs.links.transfer import Transfer, retry_after_s
+from twisted_kvs.links.shop.transfer import Transfer, retry_after_s
 
 from .record import Found, MirrorRecord
 from .wanted_keys import Want, WantedKeys

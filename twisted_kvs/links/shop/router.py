@@ -44,9 +44,9 @@ from msgspec.structs import replace
 
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.links.calls.reports import Route
-from twisted_kvs.links.transfer import World
 
 from . import ways
+from .transfer import World
 from .ways import Way
 
 PROBE_POLL_S = 1.0
