@@ -2,28 +2,33 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import Any
+
 from msgspec.structs import replace
 
 from tests.links.status_cases import StatusCase
 from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.core.formats.protocol import PROTOCOL_MIN
-from twisted_kvs.links.link import Link
+from twisted_kvs.links.calls.ends import End
+from twisted_kvs.links.calls.reports import Report
+from twisted_kvs.links.shop.link import Link
 
 
 class OutdatedEndTests(StatusCase):
     """Both ends say which one to update, and the link goes on afterwards."""
 
-    def report_with(self, **fields):
+    def report_with(self, **fields: Any) -> Any:
         """Change these fields in the shop's reports to head office."""
         report_for = Link._report_for
 
-        def changed(link, end, *more):
+        def changed(link: Link, end: End, *more: Any) -> Report:
             report = report_for(link, end, *more)
             return replace(report, **fields) if end is link.office else report
 
         return self.patch(Link, "_report_for", changed)
 
-    def assert_order_waits_for(self, update):
+    def assert_order_waits_for(self, update: Callable[[], object]) -> None:
         self.shop("LPUSH", "orders", "a")
         self.advance(30)
         self.assertEqual(self.office.queue("orders"), [])
@@ -31,9 +36,9 @@ class OutdatedEndTests(StatusCase):
         self.chain.reach("live", limit_s=60)
         self.assertEqual(self.office.queue("orders"), [b"a"])
 
-    def test_a_shop_waits_for_the_update_of_head_office(self):
+    def test_a_shop_waits_for_the_update_of_head_office(self) -> None:
         self.start()
-        version = CommonProtocol.version.fget
+        version = vars(CommonProtocol)["version"].fget
         old = {node.protocol: PROTOCOL_MIN - 1 for node in self.office.nodes()}
         outdated = self.patch(
             CommonProtocol, "version", property(lambda p: old.get(p) or version(p))
@@ -42,7 +47,7 @@ class OutdatedEndTests(StatusCase):
         self.assertRegex(reason, "^update all nodes of head office: a link needs 0")
         self.assert_order_waits_for(outdated.restore)
 
-    def test_head_office_refuses_an_outdated_shop(self):
+    def test_head_office_refuses_an_outdated_shop(self) -> None:
         self.start()
         outdated = self.report_with(at=0, can_check=False)
         [reason] = {one.reason for one in self.chain.reach("cut", limit_s=60).rules}
@@ -51,7 +56,9 @@ class OutdatedEndTests(StatusCase):
         self.assertEqual((shown.setup, shown.setup_reason), ("refused", reason))
         self.assert_order_waits_for(outdated.restore)
 
-    def test_a_shop_that_has_last_heard_an_outdated_head_office_is_answered(self):
+    def test_a_shop_that_has_last_heard_an_outdated_head_office_is_answered(
+        self,
+    ) -> None:
         """Only an answer tells such a shop that head office has been updated."""
         self.start()
         self.report_with(can_check=False)
