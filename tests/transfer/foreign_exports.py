@@ -4,4 +4,4 @@ from __future__ import annotations
 
 from pathlib import Path
 
-EXPORTS = Path(__file__).parent.with_name("exports")
+EXPORTS = Path(__file__).with_name("exports")
