@@ -13,6 +13,7 @@ from twisted.internet.ssl import Certificate
 
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.core.keys.link_rules import RULES_MAX, LinkRules, Rule
+from twisted_kvs.pem import certificates_in
 from twisted_kvs.service.configuration.text_files import read_text
 
 from .calls.reports import REPORT_S, Route
@@ -21,9 +22,6 @@ URL_PATH = r"(/[A-Za-z0-9._~%+@:=-]+)*"
 """The path under which a web server passes requests on to head office."""
 URL_CHARACTERS_MAX = 500
 _URL = rf"^https?://(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+)(:[0-9]{{1,5}})?{URL_PATH}\Z"
-_CERTIFICATE = re.compile(
-    "-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL
-)
 
 
 class LinkFile(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
@@ -67,7 +65,9 @@ class LinkFile(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
 def parse_certificates(ca: str) -> list[Certificate]:
     """Return the certificates in a text, or raise ``BadConfiguration``."""
     try:
-        parsed = [*map(Certificate.loadPEM, _CERTIFICATE.findall(ca))]
+        parsed = [
+            *map(Certificate.loadPEM, certificates_in(ca.encode(errors="replace")))
+        ]
     except Exception:  # pyOpenSSL and cryptography have errors of their own.
         parsed = []
     if ca and not parsed:

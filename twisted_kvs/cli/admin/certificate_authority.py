@@ -22,7 +22,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.peers.sockets.certificates import shake_hands
-from twisted_kvs.text import repaired_pem
+from twisted_kvs.pem import normal_pem
 
 CA_LIFE = timedelta(days=3650)
 NODE_LIFE = timedelta(days=730)
@@ -48,7 +48,7 @@ def load_key(pem: bytes) -> Key:
     :raises BadConfiguration: unless it is an EC or RSA key without a password.
     """
     with suppress(ValueError, TypeError, UnsupportedAlgorithm):
-        key = serialization.load_pem_private_key(repaired_pem(pem) or pem, None)
+        key = serialization.load_pem_private_key(normal_pem(pem), None)
         if isinstance(key, Key):
             return key
     raise BadConfiguration("expected an EC or RSA key as PEM, without a password")
@@ -79,9 +79,7 @@ class Authority:
             certificate has expired.
         """
         try:
-            parsed = x509.load_pem_x509_certificates(
-                repaired_pem(certificates) or certificates
-            )
+            parsed = x509.load_pem_x509_certificates(normal_pem(certificates))
         except ValueError:
             parsed = []
         for_key = [one for one in parsed if one.public_key() == key.public_key()]
@@ -149,10 +147,10 @@ class Authority:
 def names_host(pem: bytes, host: str) -> bool:
     """Whether a certificate is valid for a host; False if it cannot be read."""
     try:
-        certificate = x509.load_pem_x509_certificate(repaired_pem(pem) or pem)
+        certificate = x509.load_pem_x509_certificate(normal_pem(pem))
         extensions = certificate.extensions
         names = extensions.get_extension_for_class(x509.SubjectAlternativeName)
-    except (ValueError, x509.ExtensionNotFound):
+    except (BadConfiguration, ValueError, x509.ExtensionNotFound):
         return False
     return _general_name(host) in list(names.value)
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 import socket
 import ssl
+from contextlib import nullcontext
 from functools import lru_cache
-from pathlib import Path
 
-from twisted_kvs.text import repaired_pem
+from twisted_kvs.pem import for_openssl
 
 from .pool import NO_CA
 
@@ -30,12 +30,8 @@ def tls_context(path: str | None, *, shared: bool = True) -> ssl.SSLContext:
 
 @lru_cache(maxsize=16)
 def _cached(path: str | None, _modified_ns: int) -> ssl.SSLContext:
-    # Read the file here, to fix its encoding, only if it is a regular file: a pipe can
-    # be read only once.
-    if path and os.path.isfile(path) and (pem := repaired_pem(Path(path).read_bytes())):
-        context = ssl.create_default_context(cadata=pem.decode())
-    else:
-        context = ssl.create_default_context(cafile=path)
+    with for_openssl(path) if path else nullcontext() as readable:
+        context = ssl.create_default_context(cafile=readable)
     # Turn off the strict checks that Python 3.13 turned on.  CAs that work with older
     # versions may lack "keyUsage".
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT

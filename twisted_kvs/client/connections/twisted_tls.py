@@ -21,14 +21,10 @@ from twisted.internet.ssl import (
 )
 from twisted.protocols.tls import TLSMemoryBIOFactory, TLSMemoryBIOProtocol
 
-from twisted_kvs.text import repaired_pem
+from twisted_kvs.pem import certificates_in
 
 from . import tls
 from .pool import NO_TLS, OTHER_NAME, UNTRUSTED, VERIFY_FAILED
-
-_CERTIFICATE = re.compile(
-    rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL
-)
 
 
 def tls_options(ca: str | None, host: str) -> IOpenSSLClientConnectionCreator:
@@ -49,8 +45,7 @@ def _cached_options(
 ) -> IOpenSSLClientConnectionCreator:
     if ca is None:
         return optionsForClientTLS(host)
-    content = Path(ca).read_bytes()
-    texts = _CERTIFICATE.findall(repaired_pem(content) or content)
+    texts = certificates_in(Path(ca).read_bytes())
     root = trustRootFromCertificates([Certificate.loadPEM(text) for text in texts])
     return optionsForClientTLS(host, trustRoot=root)
 

@@ -10,18 +10,16 @@ from __future__ import annotations
 import os
 import ssl
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from dataclasses import dataclass
-from pathlib import Path
-from tempfile import TemporaryFile
 from typing import Any, NamedTuple
 
 from twisted.logger import Logger
 
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.metrics import Metric, gauge
+from twisted_kvs.pem import for_openssl
 from twisted_kvs.runtime.clock import seconds
-from twisted_kvs.text import repaired_pem
 
 RETRY_S = 1.0
 """Interval for loading files again that were unusable and have not changed."""
@@ -146,10 +144,10 @@ def _read(files: TlsFiles) -> _Contexts:
     client = _client(partial_chain=True)
     _check_pem("KVS_TLS_CERT (--tls-cert)", files.certificate, "a certificate")
     _check_pem("KVS_TLS_CA (--tls-ca)", files.authorities, "certificates")
-    with _for_openssl(files.authorities) as authorities:
+    with for_openssl(files.authorities) as authorities:
         client.load_verify_locations(authorities)
     try:
-        with _for_openssl(files.certificate) as chain, _for_openssl(files.key) as key:
+        with for_openssl(files.certificate) as chain, for_openssl(files.key) as key:
             # Pass an empty password, or OpenSSL would ask for one on the terminal.
             server.load_cert_chain(chain, key, password="")
     except (OSError, ValueError) as error:
@@ -179,25 +177,6 @@ def _client(*, partial_chain: bool) -> ssl.SSLContext:
     if partial_chain:
         client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     return client
-
-
-@contextmanager
-def _for_openssl(path: str) -> Iterator[str]:
-    """
-    Yield a path from which OpenSSL can read a PEM file.
-
-    If its encoding, indentation or line ends need repair, the path is that of an
-    anonymous copy.
-    """
-    if not (os.path.isfile(path) and (pem := repaired_pem(Path(path).read_bytes()))):
-        yield path
-        return
-    # Some builds of Python lack memfd_create, also on Linux.
-    in_memory = hasattr(os, "memfd_create")
-    with open(os.memfd_create("pem"), "wb") if in_memory else TemporaryFile() as file:
-        file.write(pem)
-        file.seek(0)
-        yield f"/dev/fd/{file.fileno()}"
 
 
 def shake_hands(server: ssl.SSLContext, client: ssl.SSLContext) -> ssl.SSLObject:
@@ -271,7 +250,7 @@ def _chain(server: ssl.SSLContext, client: ssl.SSLContext) -> dict[bytes, int]:
 
 def _check_pem(setting: str, path: str, content: str) -> None:
     try:
-        with _for_openssl(path) as readable:
+        with for_openssl(path) as readable:
             ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(readable)
     except OSError as error:
         raise BadConfiguration(

@@ -23,8 +23,9 @@ from typing import NamedTuple
 from twisted_kvs.client.connections.http1 import BODY_BYTES_MAX
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.groups.parts import prefix_of
+from twisted_kvs.text import encoding_of
 
-from .foreign_files import EXPECTED, PREVIEW_BYTES, describe
+from .foreign_files import EXPECTED, PREVIEW_BYTES, describe, describe_binary
 
 PIECE_BYTES = 2**17
 CHECKPOINT_BYTES_MAX = 2**20
@@ -40,16 +41,6 @@ _LINK_STATE = re.compile(
     rb'|"checkpoint", ?"links")',
     re.MULTILINE,
 )
-_ENCODINGS = (
-    (rb"\xff\xfe\0\0|\0\0\xfe\xff", "utf-32"),
-    (rb"\xff\xfe|\xfe\xff", "utf-16"),
-    (rb"\{\0", "utf-16-le"),
-    (rb"\0\{", "utf-16-be"),
-)
-"""
-The text encoding of a backup file, by its first bytes.  Windows PowerShell saves the
-output of a command as UTF-16.
-"""
 
 
 class Backup(NamedTuple):
@@ -196,7 +187,7 @@ def _examine(path: str) -> Backup:
             with_links = with_links or bool(_LINK_STATE.match(line))
             chain.check_line(line)
     except _Unreadable as error:
-        fault = "" if _FEED_LINE.match(first) else describe(preview_of(path))
+        fault = "" if _FEED_LINE.match(first) else _describe_file(path)
         raise BadRequest(f"{path} {fault or error}") from None
     checkpoint, is_live = _checkpoint(last)
     if not is_live:
@@ -220,7 +211,7 @@ def _why_incomplete(path: str, first: bytes, last: bytes, *, has_reset: bool) ->
             return "is incomplete: its end is missing; export again, or use another"
         text = last.decode().strip()[:60]
         return f"ends with {text!r}, but a backup ends with a checkpoint"
-    if fault := describe(preview_of(path)):
+    if fault := _describe_file(path):
         return fault
     if _BULK_LINE.match(first):
         return (
@@ -268,15 +259,17 @@ def preview_of(path: str) -> bytes:
         return in_utf_8(file.read(PREVIEW_BYTES))
 
 
+def _describe_file(path: str) -> str:
+    with _open(path) as file:
+        start = file.read(PREVIEW_BYTES)
+    # The zeros at the start of a binary file pass for UTF-16 or UTF-32.
+    return describe_binary(start) or describe(in_utf_8(start))
+
+
 def in_utf_8(start: bytes) -> bytes:
     """Convert the first bytes of a text file from its detected encoding to UTF-8."""
     encoding = encoding_of(start)
     return start if encoding == "utf-8" else start.decode(encoding, "replace").encode()
-
-
-def encoding_of(preview: bytes) -> str:
-    """Detect UTF-8, UTF-16 or UTF-32 from the first bytes of a JSON file."""
-    return next((name for mark, name in _ENCODINGS if re.match(mark, preview)), "utf-8")
 
 
 def _open(path: str) -> BufferedReader | gzip.GzipFile:

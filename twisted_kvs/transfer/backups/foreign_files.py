@@ -81,15 +81,22 @@ def describe(preview: bytes) -> str:
     """
     if preview.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
         return "is UTF-16; convert it to UTF-8: iconv -f UTF-16 -t UTF-8"
-    for pattern, program in _PACKED:
-        if re.match(pattern, preview, re.DOTALL):
-            return f"is packed by {program}; unpack it"
+    if fault := describe_binary(preview):
+        return fault
     if is_export(preview):
         return "is an export of Consul or etcd; give it alone to kvs import"
-    for pattern, words in _STORE_FILES:
-        if re.match(pattern, preview, re.DOTALL):
-            return f"is {words}"
     for pattern, kind in _OTHER_FORMATS:
         if re.match(pattern, preview.removeprefix(BOM_UTF8).lstrip(), re.DOTALL):
             return f"is {kind}; {EXPECTED}"
+    return ""
+
+
+def describe_binary(preview: bytes) -> str:
+    """Return the same for an archive, or a file of another store; else nothing."""
+    for pattern, program in _PACKED:
+        if re.match(pattern, preview, re.DOTALL):
+            return f"is packed by {program}; unpack it"
+    for pattern, words in _STORE_FILES:
+        if re.match(pattern, preview, re.DOTALL):
+            return f"is {words}"
     return ""

@@ -11,7 +11,7 @@ import msgspec
 
 from twisted_kvs.core.errors import BadRequest, TooLarge
 from twisted_kvs.core.values import VALUE_BYTES_MAX, to_stored
-from twisted_kvs.transfer.backups.files import encoding_of
+from twisted_kvs.text import encoding_of
 from twisted_kvs.transfer.backups.foreign_files import EXPECTED
 
 from .migration import ImportedKey, LeftOut, Outcome
