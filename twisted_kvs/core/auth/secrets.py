@@ -80,27 +80,16 @@ class Secrets:
         return Secrets(self._secrets, label)
 
 
-class MessageMac:
-    """
-    A fast HMAC-SHA256 for many messages with the same key and beginning.
+def begin_mac(key: bytes, beginning: bytes = b"") -> hmac.HMAC:
+    """Return an HMAC-SHA256 for many messages with the same key and beginning."""
+    return hmac.new(key, beginning, hashlib.sha256)
 
-    The key and the beginning are hashed only once (RFC 2104, section 4).
-    """
 
-    def __init__(self, key: bytes, beginning: bytes = b"") -> None:
-        """:param key: at most 64 bytes."""
-        block = hashlib.sha256().block_size
-        assert len(key) <= block
-        padded = key.ljust(block, b"\0")
-        self._inner = hashlib.sha256(bytes(x ^ 0x36 for x in padded) + beginning)
-        self._outer = hashlib.sha256(bytes(x ^ 0x5C for x in padded))
-
-    def digest(self, remainder: bytes) -> bytes:
-        """Return the HMAC of the common beginning followed by ``remainder``."""
-        inner, outer = self._inner.copy(), self._outer.copy()
-        inner.update(remainder)
-        outer.update(inner.digest())
-        return outer.digest()
+def finish_mac(begun: hmac.HMAC, remainder: bytes) -> bytes:
+    """Return the HMAC of the beginning and a remainder; ``begun`` stays as it is."""
+    mac = begun.copy()
+    mac.update(remainder)
+    return mac.digest()
 
 
 def parse_secret_file(text: str) -> tuple[bytes, ...]:
