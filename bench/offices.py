@@ -10,7 +10,8 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from itertools import islice
 
-from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
+from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.auth.client_tokens import encode_token
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 from twisted_kvs.links.calls.reports import REPORT_S

@@ -8,7 +8,8 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
-from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
+from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.auth.client_tokens import encode_token
 
 from .load import Order, get, prepare, put
 from .pairs import Pairs, alternate

@@ -15,7 +15,12 @@ from twisted.trial.unittest import SynchronousTestCase
 PROJECT = Path(__file__).parent.parent
 OUR_PACKAGES = {"bench", "line", "tests", "twisted_kvs"}
 """``line`` is a module of the example with shops."""
-DISTRIBUTIONS = {"OpenSSL": "pyOpenSSL", "yaml": "PyYAML", "zope": "zope.interface"}
+DISTRIBUTIONS = {
+    "jwt": "PyJWT",
+    "OpenSSL": "pyOpenSSL",
+    "yaml": "PyYAML",
+    "zope": "zope.interface",
+}
 """The libraries whose modules have another name."""
 
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from tests.groups.machines import key_in
 from tests.process.asking import leave_unread
 from tests.process.harness import wait_until
-from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
+from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.auth.client_tokens import encode_token
 
 from .case import MARKUP, SEEN_S, OneNodeCase
 

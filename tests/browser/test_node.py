@@ -7,7 +7,8 @@ import secrets
 from tests.process.asking import ask, put
 from tests.process.harness import free_names, patiently, start_all, wait_until
 from twisted_kvs.client import Client
-from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
+from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.auth.client_tokens import encode_token
 from twisted_kvs.core.release import RELEASE
 
 from .case import MARKUP, SEEN_S, BrowserCase, OneNodeCase

@@ -12,7 +12,8 @@ from pathlib import Path
 from tests.process.asking import ask, get, is_replica, put
 from tests.process.balancing import HAPROXY, is_ready
 from tests.process.harness import PROJECT, wait_until
-from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
+from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.auth.client_tokens import encode_token
 
 from .docker import IMAGE, OURS, PREFIX, command
 from .harness import ContainerCase

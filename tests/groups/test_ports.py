@@ -9,7 +9,8 @@ from types import MethodType
 from typing import cast
 
 from tests.web.fakes import FakeOperations, match_of
-from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
+from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.auth.client_tokens import encode_token
 from twisted_kvs.core.messages.options import RequestOptions
 from twisted_kvs.groups.lists import LIST_KEYS
 from twisted_kvs.web.dispatch import Dispatcher

@@ -17,7 +17,8 @@ from tests.process import asking
 from tests.process.asking import Answer
 from tests.process.harness import NodeProcess, NodesCase, start_all, wait_until
 from tests.process.yardstick import Yardstick
-from twisted_kvs.core.auth.access_tokens import RIGHTS, AccessToken, encode_token
+from twisted_kvs.core.auth.access_tokens import RIGHTS, AccessToken
+from twisted_kvs.core.auth.client_tokens import encode_token
 from twisted_kvs.core.settings import Settings
 
 from .checks import ANSWER_S, MAYBE, MEASURING_S, STALLED_S

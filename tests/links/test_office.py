@@ -10,7 +10,9 @@ from msgspec import Raw, to_builtins
 from msgspec.structs import replace
 
 from tests.groups.machines import MachinesCase, Reply
-from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
+from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.auth.client_tokens import encode_token
+from twisted_kvs.core.auth.web_tokens import NO_SECRET
 from twisted_kvs.core.keys.link_rules import KINDS, Rule
 from twisted_kvs.links.calls import checks, gzip_messages, pieces
 from twisted_kvs.links.calls.base import RuleCall
@@ -163,7 +165,7 @@ class TokenTests(OfficeCase):
         client = AccessToken("ann", frozenset({"read"}), "", NOW + 1e6)
         for token in (
             "x",
-            token_of(secret=b""),
+            token_of(secret=NO_SECRET),
             token_of(replace(RULES, name="new"), now=1.0),
             token_of(now=NOW - 86400),
             encode_token(client, SECRET),

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import ensureDeferred
 
 from tests.links.chain import RULES, Chain, ChainCase
+from twisted_kvs.core.auth.web_tokens import NO_SECRET
 from twisted_kvs.core.errors import (
     BadRequest,
     Forbidden,
@@ -53,7 +54,7 @@ class PiecesCase(ChainCase):
     def send(self, call: Call[Any]) -> Coroutine[Any, Any, Any]:
         nodes, chain = self.office.nodes(), self.chain
         links = self.office.links(nodes[chain.dials % len(nodes)])
-        header = f"Bearer {chain.token.encode(b'')}".encode()
+        header = f"Bearer {chain.token.encode(NO_SECRET)}".encode()
         return links.answer_shop(header, gzip_messages.encode(call))
 
     def ask(self, call: Call[Any]) -> Any:

@@ -19,6 +19,7 @@ from twisted.web.http import datetimeToString
 from zope.interface import directlyProvides
 
 from twisted_kvs.core.auth.link_tokens import LinkToken
+from twisted_kvs.core.auth.web_tokens import NO_SECRET
 from twisted_kvs.core.keys.link_rules import LinkRules
 from twisted_kvs.links.calls import gzip_messages
 from twisted_kvs.links.calls.base import Call
@@ -97,7 +98,7 @@ class WiredLine:
             rules=chain.rules,
             office=[*chain.wire.in_file.office],
             ca=chain.wire.in_file.ca,
-            token=chain.token.encode(b""),
+            token=chain.token.encode(NO_SECRET),
             report_s=REPORT_S,
             allow=chain.allow,
         )

@@ -12,7 +12,8 @@ from typing import Any
 
 from twisted_kvs.cli.admin.status_table import status_table
 from twisted_kvs.client import Client, Forbidden, Unauthorized
-from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
+from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.auth.client_tokens import encode_token
 
 from .asking import Answer, ask, scrape
 from .balancing import is_ready

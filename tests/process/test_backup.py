@@ -16,7 +16,8 @@ from subprocess import PIPE, Popen
 from threading import Event, Thread
 
 from twisted_kvs.client import Client, Value, backup
-from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
+from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.auth.client_tokens import encode_token
 
 from .asking import ask
 from .balancing import is_ready

@@ -17,7 +17,8 @@ from pathlib import Path
 import trustme
 
 from tests.certificates import write_certificate
-from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
+from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.auth.client_tokens import encode_token
 from twisted_kvs.groups.connections import LATE_S
 from twisted_kvs.slots import SlotRange
 

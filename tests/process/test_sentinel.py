@@ -11,7 +11,8 @@ import time
 import trustme
 
 from tests.certificates import write_certificate
-from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
+from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.auth.client_tokens import encode_token
 
 from .harness import (
     PROJECT,

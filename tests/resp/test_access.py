@@ -6,7 +6,8 @@ from functools import partial
 
 from twisted.logger import capturedLogs
 
-from twisted_kvs.core.auth.access_tokens import AccessToken, decode_header, encode_token
+from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.auth.client_tokens import decode_header, encode_token
 
 from .libraries import library
 from .redis_case import OneNodeCase

@@ -14,7 +14,8 @@ from tests.requests.tracing import traced
 from tests.selection import slow
 from twisted_kvs.commands import meter
 from twisted_kvs.commands.node_state import open_values
-from twisted_kvs.core.auth.access_tokens import AccessToken, decode_header, encode_token
+from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.auth.client_tokens import decode_header, encode_token
 from twisted_kvs.core.crdt.contents import Content, ValueKind, pack_content
 from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.values import DAMAGED

@@ -8,7 +8,8 @@ from functools import partial
 from tests.selection import slow
 from twisted_kvs.commands import meter
 from twisted_kvs.commands.keyspace import script_limits
-from twisted_kvs.core.auth.access_tokens import AccessToken, decode_header, encode_token
+from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.auth.client_tokens import decode_header, encode_token
 from twisted_kvs.lua import process
 from twisted_kvs.simulation.world.redis_client import encode_command
 

@@ -6,7 +6,8 @@ from functools import partial
 from typing import Any
 
 from tests.selection import slow
-from twisted_kvs.core.auth.access_tokens import AccessToken, decode_header, encode_token
+from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.auth.client_tokens import decode_header, encode_token
 from twisted_kvs.resp.tracing import MONITORS_MAX
 from twisted_kvs.simulation.world.redis_client import encode_command
 

@@ -7,7 +7,8 @@ from functools import partial
 from twisted.internet.task import deferLater
 
 from tests.selection import slow
-from twisted_kvs.core.auth.access_tokens import AccessToken, decode_header, encode_token
+from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.auth.client_tokens import decode_header, encode_token
 from twisted_kvs.core.messages.results import Replied, WriteOutcome
 from twisted_kvs.resp.subscriptions import tracking
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient as Line

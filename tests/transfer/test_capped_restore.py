@@ -20,7 +20,8 @@ from tests.selection import slow
 from twisted_kvs.cli.commands import backup as command
 from twisted_kvs.client import Client, backup
 from twisted_kvs.client.results import Loaded
-from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
+from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.auth.client_tokens import encode_token
 from twisted_kvs.core.errors import Unanswered
 from twisted_kvs.transfer.backups import index as backup_index
 from twisted_kvs.transfer.backups.files import increment_header

@@ -15,7 +15,8 @@ from tests.web.fakes import (
     match_of,
     no_link,
 )
-from twisted_kvs.core.auth.access_tokens import AccessToken, decode_header, encode_token
+from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.auth.client_tokens import decode_header, encode_token
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.web.api import Answer

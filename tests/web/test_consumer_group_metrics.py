@@ -9,7 +9,7 @@ from tests.selection import slow
 from tests.web.access_case import NOW_S, SECRET, bearer
 from tests.web.fakes import RawClient
 from tests.web.metrics_case import MetricsCase
-from twisted_kvs.core.auth.access_tokens import decode_header
+from twisted_kvs.core.auth.client_tokens import decode_header
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.requests.background import consumer_lag
 from twisted_kvs.resp.port import RedisPort

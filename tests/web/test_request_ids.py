@@ -7,7 +7,7 @@ import json
 from tests.simulation.cluster_case import ClusterCase
 from tests.web.access_case import JSON, NOW_S, SECRET, bearer
 from tests.web.fakes import RawClient, Received, gate_of, match_of, no_link
-from twisted_kvs.core.auth.access_tokens import decode_header
+from twisted_kvs.core.auth.client_tokens import decode_header
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.web.port.client_gate import ClientGate
 from twisted_kvs.web.port.http_port import HttpPort

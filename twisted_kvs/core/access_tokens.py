@@ -6,6 +6,7 @@ The chart of one release may run the image of another, so this module keeps its 
 
 from __future__ import annotations
 
-from .auth.access_tokens import AccessToken, encode_token
+from .auth.access_tokens import AccessToken
+from .auth.client_tokens import encode_token
 
 __all__ = ["AccessToken", "encode_token"]

@@ -28,7 +28,8 @@ from twisted_kvs.cli.admin.certificate_authority import (
 )
 from twisted_kvs.cli.main import main
 from twisted_kvs.client.connections import tls, twisted_tls
-from twisted_kvs.core.auth.access_tokens import RIGHTS, decode_header
+from twisted_kvs.core.auth.access_tokens import RIGHTS
+from twisted_kvs.core.auth.client_tokens import decode_header
 from twisted_kvs.core.errors import BadConfiguration, Unauthorized
 from twisted_kvs.peers.sockets import certificates
 from twisted_kvs.peers.sockets.certificates import Certificates

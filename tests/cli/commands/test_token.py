@@ -15,7 +15,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.cli.client_options import Failed
 from twisted_kvs.cli.main import main
-from twisted_kvs.core.auth.access_tokens import decode_token
+from twisted_kvs.core.auth.client_tokens import decode_token
 from twisted_kvs.core.auth.link_tokens import decode_link_token
 from twisted_kvs.core.errors import Unauthorized
 from twisted_kvs.service.auth_file import AuthFile

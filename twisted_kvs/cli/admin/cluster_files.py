@@ -38,12 +38,9 @@ from twisted_kvs.commands.patterns.key_patterns import (
     PatternSettings,
     parse_patterns,
 )
-from twisted_kvs.core.auth.access_tokens import (
-    RIGHTS,
-    AccessToken,
-    decode_token,
-    parse_auth_file,
-)
+from twisted_kvs.core.auth.access_tokens import RIGHTS, AccessToken
+from twisted_kvs.core.auth.auth_secrets import parse_auth_file
+from twisted_kvs.core.auth.client_tokens import decode_token
 from twisted_kvs.core.auth.secret_lines import secret_lines
 from twisted_kvs.core.auth.secrets import parse_secret_file
 from twisted_kvs.core.causality import Name

@@ -24,8 +24,10 @@ from twisted_kvs.cli.link_options import (
 )
 from twisted_kvs.cli.terminal import echo, warn
 from twisted_kvs.client.connections.nodes import NodeAddress
-from twisted_kvs.core.auth.access_tokens import check_name, parse_auth_file
+from twisted_kvs.core.auth.access_tokens import check_name
+from twisted_kvs.core.auth.auth_secrets import parse_auth_file
 from twisted_kvs.core.auth.link_tokens import LinkToken, RevokedLinks
+from twisted_kvs.core.auth.web_tokens import NO_SECRET
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.core.keys.link_rules import RULES_MAX, SHOP, LinkRules, Rule
 
@@ -246,7 +248,7 @@ def _tokens(shops: Iterable[LinkRules], days: int, auth_file: str) -> dict[str, 
     auth = parse_auth_file(read_text(auth_file) if auth_file else "")
     if auth_file and not auth.signing:
         raise BadConfiguration(f"{auth_file} has no secret, expected one to sign with")
-    secret = auth.by_line[auth.signing[0]] if auth_file else b""
+    secret = auth.by_line[auth.signing[0]] if auth_file else NO_SECRET
     revoked, now, tokens = RevokedLinks(auth.revoked), time.time(), {}
     for shop in shops:
         if shop.name in auth.revoked:

@@ -19,12 +19,11 @@ from twisted_kvs.cli.terminal import echo, is_terminal, warn
 from twisted_kvs.core.auth.access_tokens import (
     RIGHTS,
     AccessToken,
-    AuthSecrets,
     check_name,
-    decode_token,
-    parse_auth_file,
     token_id,
 )
+from twisted_kvs.core.auth.auth_secrets import AuthSecrets, parse_auth_file
+from twisted_kvs.core.auth.client_tokens import decode_token
 from twisted_kvs.core.auth.link_tokens import decode_link_token
 from twisted_kvs.core.auth.secret_lines import secret_lines
 from twisted_kvs.core.errors import BadConfiguration, Unauthorized

@@ -11,6 +11,7 @@ from twisted.protocols.policies import WrappingFactory
 from twisted.protocols.portforward import ProxyFactory
 
 from twisted_kvs.core.auth.link_tokens import LinkToken
+from twisted_kvs.core.auth.web_tokens import NO_SECRET
 from twisted_kvs.core.keys.link_rules import LinkRules
 from twisted_kvs.links.link_file import LinkFile
 from twisted_kvs.service.auth_file import read_auth_file
@@ -46,10 +47,10 @@ def start_relays(
 
     :returns: a function that partitions the given nodes from the others.
     """
-    secret, relays = b"", dict[int, _Relay]()
+    secret, relays = NO_SECRET, dict[int, _Relay]()
     shops = [node for node in nodes if node.shop]
     if shops and (auth_file := environ.get("KVS_AUTH_FILE")):
-        secret = next(iter(read_auth_file(find_path(auth_file))), b"")
+        secret = next(iter(read_auth_file(find_path(auth_file))), NO_SECRET)
     for node in shops:
         relays[node.number] = relay = _Relay(ProxyFactory(HOST, nodes[0].port))
         port = reactor.listenTCP(0, relay, interface=HOST).getHost().port

@@ -27,7 +27,8 @@ import msgspec
 from twisted_kvs.core.errors import Unauthorized
 from twisted_kvs.core.keys.link_rules import LinkRules
 
-from .access_tokens import sign_claims, token_id, verified_claims
+from .access_tokens import token_id
+from .web_tokens import sign_claims, verified_claims
 
 DAY_S = 86400
 _UP_TO = re.compile(r"(.+)/fff([0-9]{13})")
