@@ -11,7 +11,7 @@ from twisted_kvs.core.names import parse_name
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 from twisted_kvs.storage.api import STORE_FORMAT
-from twisted_kvs.storage.sqlite.tables.schema import FORMAT_RELEASED
+from twisted_kvs.storage.sqlite.tables.migrations import FORMAT_RELEASED
 
 FRESH = parse_name("10.0.0.99:8080")
 NAMES = [parse_name(f"10.0.0.{number}:8080") for number in range(1, 6)]

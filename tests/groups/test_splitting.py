@@ -35,7 +35,7 @@ from twisted_kvs.storage.log_records import (
     magic_of,
 )
 from twisted_kvs.storage.sqlite import split_copy
-from twisted_kvs.storage.sqlite.tables.schema import FORMAT_RELEASED
+from twisted_kvs.storage.sqlite.tables.migrations import FORMAT_RELEASED
 
 from .directories import SECRETS, Held, StoppedMachine
 

@@ -26,7 +26,7 @@ from tests.hosts.fault_injector import FaultInjector, draw_plan
 from tests.process.harness import POLL_S
 from tests.process.yardstick import Stall
 from twisted_kvs.simulation.model.oracle import joined
-from twisted_kvs.storage.sqlite.tables.schema import read_meta
+from twisted_kvs.storage.sqlite.tables.record import read_meta
 
 from .checks import SETTLES_S, Figures, check_file
 from .clients import Client, Request, ask

@@ -28,7 +28,7 @@ from twisted_kvs.simulation.world.cluster import EPOCH_US, SimulatedCluster
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 from twisted_kvs.storage.api import STORE_FORMAT
 from twisted_kvs.storage.sqlite.store import SqliteStorage
-from twisted_kvs.storage.sqlite.tables.schema import FORMAT_RELEASED
+from twisted_kvs.storage.sqlite.tables.migrations import FORMAT_RELEASED
 from twisted_kvs.storage.sqlite.thread import CallersThread
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.messages.bodies import format_time

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from hypothesis import strategies as st
 from msgspec.structs import replace
+from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.causality import (
     Actor,
@@ -26,7 +27,8 @@ from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
 from twisted_kvs.core.versions import Version, insert, maximal, visible
 from twisted_kvs.storage.sqlite.snapshot import SqliteSnapshot
 from twisted_kvs.storage.sqlite.store import SqliteStorage
-from twisted_kvs.storage.sqlite.tables import schema
+from twisted_kvs.storage.sqlite.tables import migrations, schema
+from twisted_kvs.storage.sqlite.tables.liveness import KEY_INDEX
 from twisted_kvs.storage.sqlite.thread import CallersThread
 
 from .commits import (
@@ -433,5 +435,8 @@ def drawn_steps(
     return st.lists(step, min_size=40, max_size=60)
 
 
-REINDEXING = st.sampled_from((schema._index_by_liveness, lambda _: None))
-"""A store keeps the index of format 6 if its disk has no room for the new one."""
+def keep_old_index(case: SynchronousTestCase) -> None:
+    """Let new stores have the index of format 6, as on a disk without room."""
+    old = "CREATE INDEX version_key ON version (key)"
+    case.patch(schema, "_TABLES", schema._TABLES.replace(KEY_INDEX, old))
+    case.patch(migrations, "_index_by_liveness", lambda _: None)

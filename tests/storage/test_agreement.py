@@ -9,17 +9,17 @@ be seen is computed beside, from the rules alone and without any index.
 from __future__ import annotations
 
 from hypothesis import given, settings
+from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
 from twisted_kvs.storage.sqlite import writing
-from twisted_kvs.storage.sqlite.tables import schema
 
 from .modelled_store import (
-    REINDEXING,
     SMALL_STEPS,
     ModelledStore,
     drawn_steps,
+    keep_old_index,
 )
 
 
@@ -28,12 +28,13 @@ class AgreementTests(SynchronousTestCase):
     """Runs the store through drawn histories."""
 
     @settings(max_examples=settings().max_examples // 3)
-    @given(steps=drawn_steps(), reindex=REINDEXING)
+    @given(steps=drawn_steps(), has_old_index=st.booleans())
     def test_store_agrees_whatever_happens(
-        self, steps: list[tuple[str, str, int, bool]], reindex: object
+        self, steps: list[tuple[str, str, int, bool]], has_old_index: bool
     ) -> None:
         """The store shows what the model shows."""
-        self.patch(schema, "_index_by_liveness", reindex)
+        if has_old_index:
+            keep_old_index(self)
         self.agree(steps)
 
     @settings(max_examples=settings().max_examples // 3)

@@ -11,7 +11,6 @@ stalled disk would freeze reads, health checks and gossip.
 
 A record's checksum continues that of the record before it.  So whichever pages survive
 a power cut, a start reads the records from the beginning, and stops at the first gap.
-Releases since 0.7.0 read this format, so a killed node can be rolled back.
 
 Invariant: when all early answers are committed, the journal is overwritten with zeros,
 so that it keeps no deleted value.

@@ -18,7 +18,7 @@ from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.storage.api import STORE_FORMAT
 from twisted_kvs.storage.sqlite.directory import check_directory
 from twisted_kvs.storage.sqlite.store import SqliteStorage
-from twisted_kvs.storage.sqlite.tables.schema import FORMAT_MIN
+from twisted_kvs.storage.sqlite.tables.migrations import FORMAT_MIN
 from twisted_kvs.storage.sqlite.thread import CallersThread
 
 DATABASE = "kvs.sqlite"

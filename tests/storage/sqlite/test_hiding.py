@@ -23,7 +23,7 @@ from twisted_kvs.core.versions import Version, visible
 from twisted_kvs.storage.sqlite.directory import DATABASE_FILE
 from twisted_kvs.storage.sqlite.queries import hiding
 from twisted_kvs.storage.sqlite.split_copy import narrow_database
-from twisted_kvs.storage.sqlite.tables import schema
+from twisted_kvs.storage.sqlite.tables import migrations, schema
 from twisted_kvs.storage.sqlite.tables import sibling_filter as marks
 
 from .store_case import SqliteCase
@@ -229,11 +229,11 @@ class HidingTests(HidingCase):
         self.put(expiring(1, "a", 20))
         self.storage.clean_up_idle()
         self.close()
-        self.query(f"DROP INDEX version_key; {schema._INDEX_OF_FORMAT_7}")
+        self.query(f"DROP INDEX version_key; {migrations._INDEX_OF_FORMAT_7}")
         self.query("PRAGMA user_version = 7")
-        self.patch(schema, "_index_by_liveness", lambda _: None)
+        self.patch(migrations, "_index_by_liveness", lambda _: None)
         self.reopen()
-        self.assertTrue(schema.is_indexed_by_liveness(self.storage._reader))
+        self.assertTrue(migrations.is_indexed_by_liveness(self.storage._reader))
         self.hide(20)
         self.assertEqual(self.unhidden(), [])
         self.assertEqual(self.query("PRAGMA integrity_check"), ["ok"])

@@ -38,7 +38,8 @@ from twisted_kvs.storage.sqlite.cleanup_timer import IDLE_AFTER_S
 from twisted_kvs.storage.sqlite.heap import trim_heap
 from twisted_kvs.storage.sqlite.queries.lookups import EXPIRING
 from twisted_kvs.storage.sqlite.store import SqliteStorage
-from twisted_kvs.storage.sqlite.tables.schema import FORMAT_RELEASED, connect
+from twisted_kvs.storage.sqlite.tables.migrations import FORMAT_RELEASED
+from twisted_kvs.storage.sqlite.tables.schema import connect
 from twisted_kvs.storage.sqlite.thread import CallersThread
 
 from .store_case import SqliteCase

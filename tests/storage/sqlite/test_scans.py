@@ -17,7 +17,7 @@ from twisted_kvs.core.replica.crdt_editor import CrdtEditor
 from twisted_kvs.core.versions import Antichain, Version
 from twisted_kvs.storage.api import OUTLINES_MAX, START, Expiry
 from twisted_kvs.storage.sqlite.directory import DATABASE_FILE
-from twisted_kvs.storage.sqlite.tables.schema import read_meta
+from twisted_kvs.storage.sqlite.tables.record import read_meta
 
 from .store_case import SqliteCase
 

@@ -22,10 +22,10 @@ from tests.storage.commits import (
 )
 from tests.storage.modelled_store import (
     KEYS,
-    REINDEXING,
     SMALL_STEPS,
     ModelledStore,
     drawn_steps,
+    keep_old_index,
 )
 from tests.storage.sqlite.closed_stores import narrowed, run_sql, store_in
 from twisted_kvs.core.errors import StoreRefused
@@ -36,7 +36,6 @@ from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import SEAL_TS, Version
 from twisted_kvs.storage.sqlite import split_copy
 from twisted_kvs.storage.sqlite.store import SqliteStorage
-from twisted_kvs.storage.sqlite.tables import schema
 
 
 def shown(store: SqliteStorage, keys: frozenset[str]) -> list[object]:
@@ -66,17 +65,18 @@ class HalvesTests(SynchronousTestCase):
     @given(
         steps=drawn_steps() | drawn_steps(SMALL_STEPS),
         some=st.frozensets(st.sampled_from(KEYS)),
-        reindex=REINDEXING,
+        has_old_index=st.booleans(),
     )
     def test_halves_have_exactly_what_the_whole_has(
         self,
         steps: list[tuple[str, str, int, bool]],
         some: frozenset[str],
-        reindex: object,
+        has_old_index: bool,
     ) -> None:
         """Each half shows its keys as before, also after folding, and no others."""
         self.patch(split_copy, "SLICE_ROWS", 3)
-        self.patch(schema, "_index_by_liveness", reindex)
+        if has_old_index:
+            keep_old_index(self)
         model = ModelledStore()
         try:
             for what, key, number, flag in steps:

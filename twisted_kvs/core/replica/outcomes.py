@@ -67,7 +67,7 @@ class Frontier(msgspec.Struct, frozen=True, gc=False):
             retired.unpack(state.floor),
             retired,
             state.dropped,
-            retired.unpack(state.floor if state.horizon is None else state.horizon),
+            retired.unpack(state.horizon or EMPTY),
             state.cuts,
         )
 

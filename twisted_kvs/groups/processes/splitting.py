@@ -52,7 +52,8 @@ from twisted_kvs.storage.sqlite.heap import trim_heap
 from twisted_kvs.storage.sqlite.reserve import BALLAST_FILE
 from twisted_kvs.storage.sqlite.split_copy import narrow_database
 from twisted_kvs.storage.sqlite.store import SqliteStorage
-from twisted_kvs.storage.sqlite.tables.schema import FORMAT_MIN, check_database
+from twisted_kvs.storage.sqlite.tables.migrations import FORMAT_MIN
+from twisted_kvs.storage.sqlite.tables.schema import check_database
 from twisted_kvs.storage.sqlite.thread import CallersThread
 
 GROWTH = 1.25

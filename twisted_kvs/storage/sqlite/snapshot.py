@@ -38,7 +38,7 @@ from .tables.columns import ActorNumbers
 from .tables.liveness import KEY_HASH
 from .tables.memtable import StoreConnection, select_stored
 from .tables.pieces import LENGTH
-from .tables.schema import Record
+from .tables.record import Record
 
 # A large value is read only when it is known to fit into the part.
 _SMALL = f"CASE WHEN {LENGTH} <= {LARGE_BYTES} THEN value END"

@@ -42,17 +42,11 @@ from twisted_kvs.storage.tally import ActiveFence, Tally
 from .tables.columns import HASH_MASK
 from .tables.liveness import KEY_HASH
 from .tables.memtable import select_stored
+from .tables.migrations import bring_up_to_date
 from .tables.pieces import copy_pieces
+from .tables.record import Record, make_record, read_meta
 from .tables.replaced import ReplacedRows
-from .tables.schema import (
-    START_BUSY_MS,
-    Record,
-    bring_up_to_date,
-    connect,
-    decode_record,
-    make_record,
-    read_meta,
-)
+from .tables.schema import START_BUSY_MS, connect, decode_record
 from .tables.vectors import encode
 
 SLICE_ROWS = 2000

@@ -70,7 +70,7 @@ class Graveyard:
         """
         self._clear(self._reader.count_graves())
         self.horizon = horizon
-        self.packed_horizon = stored.floor if stored.horizon is None else stored.horizon
+        self.packed_horizon = stored.horizon or EMPTY
 
     def bury(self, seals: Iterable[Change]) -> None:
         """Keep graves for the seals that the open commit drops."""

@@ -52,8 +52,8 @@ from twisted_kvs.storage.sqlite.tables.columns import (
 from twisted_kvs.storage.sqlite.tables.liveness import IS_DEAD, IS_HIDDEN, IS_LIVE
 from twisted_kvs.storage.sqlite.tables.memtable import select_stored
 from twisted_kvs.storage.sqlite.tables.pieces import IS_CRDT
+from twisted_kvs.storage.sqlite.tables.record import read_meta, store_meta
 from twisted_kvs.storage.sqlite.tables.replaced import NOT_REPLACED
-from twisted_kvs.storage.sqlite.tables.schema import read_meta, store_meta
 
 from .lookups import EXPIRED, EXPIRING, json_list
 

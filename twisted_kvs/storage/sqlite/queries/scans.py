@@ -19,7 +19,6 @@ from msgspec.structs import replace
 
 from twisted_kvs.core.causality import Dot, covers
 from twisted_kvs.core.gc.usage import measure
-from twisted_kvs.core.keys.rows import CATALOG
 from twisted_kvs.core.replica.reader import Change
 from twisted_kvs.storage.api import (
     STORED_COUNTER_MAX,
@@ -32,11 +31,11 @@ from twisted_kvs.storage.sqlite.tables.columns import COUNTER_BITS, ActorNumbers
 from twisted_kvs.storage.sqlite.tables.liveness import ANY_LIVENESS
 from twisted_kvs.storage.sqlite.tables.memtable import StoreConnection, select_stored
 from twisted_kvs.storage.sqlite.tables.pieces import LENGTH
-from twisted_kvs.storage.sqlite.tables.schema import Record
+from twisted_kvs.storage.sqlite.tables.record import Record
 from twisted_kvs.storage.tally import ActiveFence, Tally
 
 from .key_counts import ReadableRows
-from .lookups import CHANGED, DOTS, EXPIRING, LIVE_FROM_KEY, OF_KEY
+from .lookups import CHANGED, DOTS, EXPIRING, LIVE_FROM_KEY
 
 _SUMMARY_COLUMNS = f"key, {LENGTH}, ts, expires, dot"
 BY_DOT = select_stored(_SUMMARY_COLUMNS, "dot > ?1 AND dot <= ?2") + " ORDER BY dot"
@@ -80,8 +79,6 @@ def with_usage(connection: StoreConnection, record: Record) -> Record:
         for key, length, expires, stage in connection.execute(_SIZES)
         if stage in visible
     )
-    if not record.knows_catalog and list(connection.execute(OF_KEY, (CATALOG,))):
-        record = replace(record, readable=None)
     tally, rows = Tally(), ReadableRows(connection, ActorNumbers(connection))
     tally.recount(lambda _: record.readable or rows.measure())
     readable = None if tally.count_fault else tally.readable

@@ -14,8 +14,6 @@ earlier process has left.
 
 Invariant: a row whose dot is in ``replaced`` is not stored.  Each query of ``version``
 has the condition ``NOT_REPLACED``, unless such a row cannot change its result.
-Releases since 0.3.0 read the table in the same sense, so a node can be rolled back
-meanwhile.
 
 ``tests.storage.sqlite.test_replaced`` plays the case.
 

@@ -38,7 +38,7 @@ import msgspec
 
 from .liveness import IS_DEAD, IS_LIVE, KEY_HASH
 from .memtable import select_stored
-from .schema import is_indexed_by_liveness
+from .migrations import is_indexed_by_liveness
 
 BUCKETS = 2**16
 MARKED_MAX = BUCKETS // 8
