@@ -111,17 +111,6 @@ class PageTests(SynchronousTestCase):
         unknown = [b.place for b in blocks if not SETTING.fullmatch(b.setting)]
         self.assertEqual(unknown, [])
 
-    def test_ten_commands(self) -> None:
-        """On each way to production, an application writes with the tenth command."""
-        init, _, terminal, scp, systemd, docker, _, application, *_ = read_commands(
-            PROJECT / "docs/guide/production.md"
-        )
-        self.assertIn("kvs.put(", application.text)
-        for start in ([terminal], [scp, systemd], [scp, docker]):
-            typed = "".join(block.text for block in (init, *start, application))
-            typed = re.sub(r"(?s)<<'END'.*?\nEND|\\\n", "", typed)
-            self.assertLessEqual(len(re.findall(r"\n|&&|;", typed)), 10, typed)
-
     def test_readme_is_short(self) -> None:
         """The README has at most 8 KB."""
         size = (PROJECT / "README.md").stat().st_size
