@@ -1,16 +1,21 @@
-"""The documentation's links and names, and whether a test runs each command."""
+"""The documentation's links, names and generated parts, and who runs its commands."""
 
 from __future__ import annotations
 
 import re
+from difflib import unified_diff
 from functools import lru_cache
 from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from twisted_kvs import client
+from twisted_kvs.commands.command import UNPAUSED_ARGUMENTS_MAX
+from twisted_kvs.commands.table import KEY_COMMANDS
 from twisted_kvs.simulation.excuses.events import Event
 from twisted_kvs.simulation.excuses.promises import NO_ORDER, TWO_WINNERS
 
+from .manual.marks import GENERATED, LIMITS, REFERENCE, documented_names, regenerate
 from .pages import (
     BLOCK,
     HEADING,
@@ -100,7 +105,9 @@ class PageTests(SynchronousTestCase):
             f"{page.name}: {name}"
             for page in PAGES
             if page.name != "CHANGELOG.md"
-            for name in NAME.findall(OF_OTHERS.sub("", page.read_text("utf-8")))
+            for name in NAME.findall(
+                OF_OTHERS.sub("", REFERENCE.sub("", page.read_text("utf-8")))
+            )
             if name not in ELSEWHERE and not exists(name, code)
         }
         self.assertEqual(unknown, set())
@@ -138,3 +145,43 @@ class PageTests(SynchronousTestCase):
         self.assertTrue(prints(printed, '{"value": "a", ...}'))
         self.assertFalse(prints(printed, shown.replace('"a"', '"c"')))
         self.assertFalse(prints(printed, shown.replace("value", "val")))
+
+
+class GeneratedPartTests(SynchronousTestCase):
+    """The limits and the Python reference say what the code does."""
+
+    def test_pages_are_up_to_date(self) -> None:
+        for page in GENERATED:
+            text = page.read_text("utf-8")
+            changes = unified_diff(text.split("\n"), regenerate(text).split("\n"), n=0)
+            if report := "\n".join(changes):
+                self.fail(f"{page.name}: run python -m tests.manual\n{report}")
+
+    def test_a_number_is_written_in_the_unit_of_the_page(self) -> None:
+        for old, expression, new in (
+            ("1", "core.keys.databases.DATABASES", "16"),
+            ("1 KiB", "core.settings.MIB * 4", "4,096 KiB"),
+            ("9.9 MiB", "2**20 * 1.59", "1.5 MiB"),
+            ("1,000 ms", "0.3", "300 ms"),
+            ("1 s", "30.0", "30 s"),
+        ):
+            mark = f"<!-- = {expression} -->"
+            self.assertEqual(regenerate(f"| {old}{mark} |"), f"| {new}{mark} |")
+        self.assertRaises(ValueError, regenerate, "| many<!-- = 5 --> |")
+
+    def test_each_class_of_the_client_library_is_described(self) -> None:
+        names = {
+            name.removeprefix("twisted_kvs.client.") for name in documented_names()
+        }
+        self.assertEqual(set(client.__all__) - names, {"Value"})
+
+    def test_commands_with_fewer_arguments_are_named(self) -> None:
+        page = LIMITS.read_text("utf-8")
+        [notes] = re.findall(r"UNPAUSED_ARGUMENTS_MAX -->(.*)", page)
+        limited = {
+            entry.name.upper()
+            for entry in KEY_COMMANDS.values()
+            if entry.arguments_max == UNPAUSED_ARGUMENTS_MAX
+            and not entry.name.startswith("kvs.")  # Only nodes send these.
+        }
+        self.assertEqual(set(re.findall(r"`(\w+)`", notes)), limited)
