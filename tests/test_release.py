@@ -50,3 +50,10 @@ class ReleaseTests(SynchronousTestCase):
             f"![A\npicture]({at}/raw/v1.2/docs/a.svg)"
             f"[A]({at}/blob/v1.2/docs/a.md#b) {rest}",
         )
+
+    def test_pypi_shows_how_to_install_from_pypi(self) -> None:
+        """The README still has the words that ``describe`` replaces."""
+        describe = runpy.run_path(str(PROJECT / "setup.py"))["describe"]
+        page = describe((PROJECT / "README.md").read_text("utf-8"), METADATA, "1.2")
+        self.assertIn("pip install kvs && .venv/bin/kvs demo", page)
+        self.assertNotIn("checkout", page)
