@@ -40,8 +40,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import ensureDeferred
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.commands.replies import pack_reply
-from twisted_kvs.commands.steps import ALONE
+from twisted_kvs.commands.replies import SentBack, pack_reply
 from twisted_kvs.core.causality import Name, join, leq, meet, restrict
 from twisted_kvs.core.errors import NotServing, Overloaded, ValueDamaged
 from twisted_kvs.core.messages.results import Listed, Replied, Result
@@ -149,7 +148,7 @@ class SickDisks:
         if len(request.options.steps) > 1:
             # Let the steps be sent again one by one: they only share a request, so
             # different replicas may answer them.
-            return Replied(replies=[pack_reply(ALONE)], payload=EMPTY_PAYLOAD)
+            return Replied(replies=[pack_reply(SentBack.ALONE)], payload=EMPTY_PAYLOAD)
         raise NotServing(NO_COMPLETE_REPLICA)
 
     async def _ask(self, request: KeyRequest, names: Sequence[Name]) -> Result | None:

@@ -15,8 +15,8 @@ from msgspec.structs import replace
 
 from twisted_kvs.cluster.sites import Sites
 from twisted_kvs.commands.command import Command, RedisCall
-from twisted_kvs.commands.replies import Reply, unpack_reply
-from twisted_kvs.commands.steps import MAJORITY, StepPlan
+from twisted_kvs.commands.replies import Reply, SentBack, unpack_reply
+from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.commands.steps import plan as plan_step
 from twisted_kvs.commands.table import DROP_EXPIRED, KEEP
 from twisted_kvs.core.messages.options import WHOLE_CLUSTER
@@ -62,7 +62,7 @@ class NodeSteps:
         # Fields also expire in the target of a mirror, even while its link is down.
         routing = replace(routing, is_owner=command is DROP_EXPIRED)
         result = await self._step_requests.request(plans, routing, EMPTY_PAYLOAD)
-        if unpack_reply(result.replies[0]) == MAJORITY:
+        if unpack_reply(result.replies[0]) == SentBack.MAJORITY:
             routing = replace(routing, site=WHOLE_CLUSTER, majority=True)
             result = await self._step_requests.request(plans, routing, EMPTY_PAYLOAD)
         return list(map(unpack_reply, result.replies))

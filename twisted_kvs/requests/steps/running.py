@@ -1,14 +1,6 @@
 """
 Runs the steps (commands or transactions) of a client, and sends those again that a
-replica has sent back without running them.
-
-A replica sends a step back with one of four outcomes:
-
-* ``NOT_READY``: a key is locked, or a large value is being indexed.  The step is sent
-  again after a pause.
-* ``ALONE``: the step is too long for a shared request, and gets one of its own.
-* ``MAJORITY``: the step has met a majority key, and is sent again with votes.
-* ``LEAVE_SITE``: only the cluster's primary may run the step, as for a pop.
+replica has sent back without running them (``SentBack``).
 
 The steps of all clients, Redis or HTTP, go through ``StepRunner.run``, so that
 ``Confirmations`` knows of each pop that a client gets.
@@ -19,7 +11,7 @@ Rules: R43, pops; R52, long steps; R53, majority keys.
 from __future__ import annotations
 
 from itertools import takewhile
-from typing import Protocol
+from typing import Literal, Protocol, assert_type
 
 from attrs import define
 from msgspec.structs import replace
@@ -27,8 +19,7 @@ from twisted.internet.defer import Deferred, fail, maybeDeferred
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from twisted_kvs.commands.replies import Popped, Reply
-from twisted_kvs.commands.steps import ALONE, LEAVE_SITE, MAJORITY, NOT_READY
+from twisted_kvs.commands.replies import Popped, Reply, SentBack
 from twisted_kvs.core.errors import Overloaded, Unanswered, WritesLost
 from twisted_kvs.core.messages.options import WHOLE_CLUSTER
 from twisted_kvs.core.messages.requests import StepKind
@@ -117,7 +108,10 @@ class StepRunner:
         :param since: when the first try was not ready; None if this is the first.
         :param began: when this try began.
         """
-        if outcomes[0] == NOT_READY:
+        if not isinstance(outcomes[0], int):
+            return outcomes
+        why = SentBack(outcomes[0])
+        if why is SentBack.NOT_READY:
             now, settings = self._runtime.now(), self._runtime.settings
             # Count only the last wait: a lock may outlast many handovers.
             routing = self._step_routes.again(replace(routing, waited_s=0.0), began)
@@ -137,19 +131,18 @@ class StepRunner:
             return deferLater(self._runtime.clock, pause_s).addCallback(
                 lambda _: self.run(client, batch, routing, since)
             )
-        if outcomes[0] == ALONE:
+        if why is SentBack.ALONE:
             first = StepBatch.of(batch.plans[0])
             # Steps that have shared a request were routed like the strictest one.
             routing = replace(self._step_routes.again(routing, began), alone=True)
             return self.run(client, first, routing)
-        if outcomes[0] == MAJORITY:
+        if why is SentBack.MAJORITY:
             first = StepBatch.of(batch.plans[0])
             with_votes = replace(
                 routing, ordered=True, site=WHOLE_CLUSTER, majority=True
             )
             return self.run(client, first, with_votes)
-        if outcomes[0] != LEAVE_SITE:
-            return outcomes
+        assert_type(why, Literal[SentBack.LEAVE_SITE])
         # Equal pops of a pipeline share the trip; other steps stay at their site.
         pops = StepBatch()
         for plan in takewhile(batch.plans[0].__eq__, batch.plans):
