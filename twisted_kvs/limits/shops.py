@@ -19,6 +19,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.errors import Overloaded
+from twisted_kvs.core.keys.link_rules import MESSAGE_BYTES_MAX
 from twisted_kvs.core.settings import MIB
 
 from .admission import BoundedCounter, PortState
@@ -34,13 +35,14 @@ PROXY_BYTES_MAX = 4 * MIB
 How many bytes a reverse proxy buffers in its sockets, with Linux's defaults.  It may
 read nothing more until it has passed them on to the shop.
 """
-SHOP_BYTES_MAX = 48 * MIB
+SHOP_BYTES_MAX = MESSAGE_BYTES_MAX * 3 // 2
 """
 Limit for the request bodies and unread answers of one shop: the largest message, and
 half as much again for the other rules of its link.
 """
 UNREAD_BYTES_MAX = 128 * MIB
 """Limit for the unread answers of all shops together."""
+assert UNREAD_BYTES_MAX >= 2 * SHOP_BYTES_MAX, "one shop must not take it all"
 SMALL_BYTES = 64 * 1024
 """A request or answer up to this size, such as a report or an order, passes even while
 large ones are refused."""

@@ -22,7 +22,8 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.cluster.view import Member, ReplicaCount, View
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.core.names import PORT_MAX, split_name
-from twisted_kvs.core.settings import MIB, Settings
+from twisted_kvs.core.settings import Settings
+from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.service.announcing import address_of
 from twisted_kvs.service.configuration.options import Configuration
 from twisted_kvs.service.configuration.variables import (
@@ -44,7 +45,7 @@ from twisted_kvs.slots import SlotRange
 
 from .splitting import directory_of
 
-BODY_BYTES_MIN = 32 * MIB
+BODY_BYTES_MIN = 2 * VALUE_BYTES_MAX
 
 
 class PortRange(NamedTuple):

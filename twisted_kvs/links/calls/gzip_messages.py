@@ -15,9 +15,11 @@ import msgspec
 
 from twisted_kvs.core.errors import BadRequest, TooLarge
 from twisted_kvs.core.keys.link_rules import MESSAGE_BYTES_MAX
+from twisted_kvs.core.values import STORED_BYTES_MAX
 
 from .pieces import Piece, PutPiece
 
+assert MESSAGE_BYTES_MAX > STORED_BYTES_MAX * 4 // 3, "the largest value, in base64"
 _GZIP_WBITS = 31
 _SLICE_BYTES = 4096
 """zlib copies the input that follows a member.  It gets the input in slices, or the

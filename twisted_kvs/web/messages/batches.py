@@ -20,7 +20,7 @@ from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
 from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge
 from twisted_kvs.core.messages.requests import ANY_VALUE, TTL_S_MAX, WRITES_MAX, Write
-from twisted_kvs.core.values import VALUE_BYTES_MAX, merges
+from twisted_kvs.core.values import STORED_BYTES_MAX, VALUE_BYTES_MAX, merges
 
 from . import parsing
 from .kinds import (
@@ -33,9 +33,10 @@ from .kinds import (
 )
 from .names import Database, key_of
 
-BODY_BYTES_MAX = 22 * 2**20
+BODY_BYTES_MAX = VALUE_BYTES_MAX * 11 // 8
 """Limit for the body of a batch, whatever the limit for values is.  The largest value
 fits in base64."""
+assert BODY_BYTES_MAX > STORED_BYTES_MAX * 4 // 3
 DEPTH_MAX = parsing.JSON_DEPTH_MAX + 2
 """Limit for JSON nesting in a batch, whose values are two levels deeper."""
 _ELEMENT_ITEMS = ITEMS_MAX // ELEMENTS_MAX

@@ -44,7 +44,7 @@ import apsw
 from twisted_kvs.core.crdt.contents import has_field_ttls
 from twisted_kvs.core.keys.rows import INTERNAL_VALUE
 from twisted_kvs.core.settings import LARGE_BYTES
-from twisted_kvs.core.values import CRDT, merges
+from twisted_kvs.core.values import CRDT, STORED_BYTES_MAX, VALUE_BYTES_MAX, merges
 
 from .liveness import ANY_LIVENESS
 
@@ -53,10 +53,11 @@ Prefetched: TypeAlias = dict[tuple[int, bytes], bytes | None]
 if damaged or just deleted."""
 
 PIECE_BYTES = 2**20
-SPARE_BYTES = 17 * 2**20
+SPARE_BYTES = VALUE_BYTES_MAX + PIECE_BYTES
 """A busy store keeps this much garbage (values without a row), whose pages the next
 large value takes over.  Otherwise it would vacuum the file after each overwrite, and
 then enlarge it again."""
+assert SPARE_BYTES >= STORED_BYTES_MAX
 _NUMBER_SHIFT = 27
 _CRDT_BIT = 2**26
 FIELD_TTLS_BIT = 2**25
