@@ -344,17 +344,6 @@ class ErrorTests(SessionCase):
             error = self.fail_until_the_end(calls.read(self.make(), "k"), refusal)
             self.assertIs(type(error), kind)
 
-    def test_errors_of_older_nodes(self) -> None:
-        """Without a code, the message tells a bad payload and a damaged value."""
-        for kind, message in (
-            (errors.BadPayload, "causal_payload was not issued by this cluster"),
-            (errors.ValueDamaged, "a value is damaged on the disk of this node"),
-            (errors.BadRequest, "got an empty key"),
-        ):
-            refusal = response(kind.status, {"result": "error", "msg": message})
-            error = self.fail_until_the_end(calls.read(self.make(), "k"), refusal)
-            self.assertIs(type(error), kind)
-
     def test_a_damaged_value(self) -> None:
         """A read asks the next node, which may have an intact copy."""
         call, _ = self.begin(calls.read(self.session, "k"))

@@ -65,6 +65,7 @@ def status_report(
 
 
 def report(office: Machine, name: str = RULES.name, **state: Any) -> Any:
-    """Let a shop report; return head office's answer."""
-    token = token_of(replace(RULES, name=name))
-    return content(send(office, status_report(**state), token).reply)
+    """Let a shop report that it has done its check; return head office's answer."""
+    token, status = token_of(replace(RULES, name=name)), status_report(**state)
+    check = content(send(office, status, token).reply)["check"]
+    return content(send(office, replace(status, check=check), token).reply)

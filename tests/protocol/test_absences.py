@@ -187,7 +187,7 @@ class HealTests(CappedCase):
             self.ask("SET", number, 1)
             self.ask("DEL", number)
         self.cluster.advance(16)
-        late = self.patch(self.node(0).replication.compactor, "beat", lambda: None)
+        resume = self.pause("compaction", self.node(0))
         self.cluster.network.heal()
         self.cluster.advance(12)
         self.ask("SET", "k", 1)  # The first pass has dropped their pasts.
@@ -197,7 +197,7 @@ class HealTests(CappedCase):
             - self.node(1).runtime.now()
         )
         self.assertGreater(ends_in_s, 22)
-        late.restore()
+        resume()
         self.cluster.advance(22)
         self.assertEqual(self.figures(1)["tombstone_bytes"], 0)
 

@@ -155,5 +155,5 @@ class FirstSiteTests(PrimaryCase):
     def test_the_simulator_checks_it(self) -> None:
         """A history fails if the primary never returns."""
         self.stand_in("ab")
-        self.patch(self.node(1).replication.handover, "beat", lambda: None)
+        self.pause("handover", self.node(1))
         self.assertRaises(Violation, self.simulation.monitor.sites.await_first_site)

@@ -26,8 +26,7 @@ sys.stdout.buffer.write(msgspec.msgpack.encode(header))
 class HeaderTests(ClusterCase):
     """The released program runs in a process of its own, from its wheel."""
 
-    def test_released_program_drops_only_the_hindrance(self) -> None:
-        """A header that it sends back names no reason."""
+    def test_released_program_keeps_all_of_a_header(self) -> None:
         self.start(2, 2)
         header = self.node(0).replication.messenger.header()
         hindered = msgspec.structs.replace(header, hindrance=Hindrance.DISK_FULL)
@@ -38,4 +37,4 @@ class HeaderTests(ClusterCase):
             stdout=subprocess.PIPE,
             check=True,
         )
-        self.assertEqual(msgspec.msgpack.decode(ran.stdout, type=Header), header)
+        self.assertEqual(msgspec.msgpack.decode(ran.stdout, type=Header), hindered)

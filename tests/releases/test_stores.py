@@ -107,7 +107,10 @@ class Opened(SimulatedCluster):
 def find_siblings(versions: Iterable[Version]) -> list[Version]:
     """Return the versions that no other one has replaced, each once."""
     found = {version.dot: version for version in versions}.values()
-    return [x for x in found if not any(covers(y.past, x.dot) for y in found)]
+    # The past of a write of a batch has the whole batch, and so the write itself.
+    return [
+        x for x in found if not any(y is not x and covers(y.past, x.dot) for y in found)
+    ]
 
 
 @slow

@@ -37,7 +37,8 @@ class FieldCase(PagesCase):
         return [message[-1] for message in line.received()]
 
     def stop_active_expiry(self) -> None:
-        self.patch(ActiveExpiry, "beat", lambda _: None)
+        self.pause("expiry of fields")
+        self.patch(ActiveExpiry, "beat", lambda _: None)  # For nodes that start later.
 
     def stored(self, at: int = 0) -> bytes:
         """Return all values in a node's store."""
@@ -182,9 +183,9 @@ class WholeTests(FieldCase):
         self.ask("PEXPIREAT", "h", at_ms + 1)
         line = self.connect()
         line.ask("SUBSCRIBE", "__keyspace@0__:h")
-        stopped = self.patch(ActiveExpiry, "beat", lambda _: None)
+        resume = self.pause("expiry of fields")
         self.cluster.advance(2.5)
-        stopped.restore()
+        resume()
         return line
 
     def test_key_ttl_just_after_the_last_field(self) -> None:

@@ -13,7 +13,7 @@ from tests.web.metrics_case import MetricsCase
 from twisted_kvs.core.keys.rows import RECEIPTS, ROWS
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.requests.queues.confirmations import Confirmations
-from twisted_kvs.requests.queues.redelivery import RETRY_WINDOW_S, Redelivery
+from twisted_kvs.requests.queues.redelivery import RETRY_WINDOW_S
 from twisted_kvs.resp.port import RedisPort
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 from twisted_kvs.web.messages.names import cursor_of
@@ -106,7 +106,7 @@ class LongListTests(KindCase):
     def test_internal_keys(self) -> None:
         """Rows and receipts are in no listing or count, and no name reaches them."""
         self.patch(Confirmations, "confirm", lambda *_: None)
-        self.patch(Redelivery, "beat", lambda *_: None)
+        self.pause("redelivery")
         since = json.loads(self.export(PROXY).splitlines()[-1])["checkpoint"]
         self.ask("LPOP", "q", 200)
         self.cluster.advance(0.1)

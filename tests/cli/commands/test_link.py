@@ -111,8 +111,7 @@ class OfficeTests(CommandsCase):
         self.assertRegex(
             self.printed("status"),
             "\nlinks: 1 held, 1 cut, 1 live\n"
-            "  c: held, not live for .*, last contact .* ago, "
-            "waiting: unknown in the shop, 0 at head office\n"
+            "  c: held, not live for .*, last contact .* ago, 0 waiting\n"
             "    'push sale:': it was restored\n"
             "  b: cut, .*\n    the shop does not report\n"
             "  a: live, .*\n.*kvs link resume\n$",

@@ -65,8 +65,8 @@ MUTATIONS = (
     Mutation(
         "R55",
         "idle clients do not learn of a loss",
-        "self.requests.reading.settler.beat()",
-        "pass",
+        "Worker(reading.settler.beat)",
+        "Worker()",
         "tests.resp.test_early_answers.FaultTests.test_idle_client",
     ),
     Mutation(

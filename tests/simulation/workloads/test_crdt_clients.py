@@ -20,7 +20,7 @@ class LostEarlyAnswerTests(SynchronousTestCase):
         cluster, clients = simulation.cluster, simulation.crdt_clients
         requests = cluster.nodes[simulation.names[1]].requests
         # Otherwise the timing of gossip decides whether the node learns of it earlier.
-        self.patch(requests.reading.settler, "beat", lambda: None)
+        cluster.nodes[simulation.names[1]].workers.by_name["early answers"].beat = None
         clients.ask(0, form, key, "x")
         cluster.advance(1)
         clients.ask(1, form, key, "y")
