@@ -44,19 +44,19 @@ jobs:
             cat /var/log/dockerd.log
             exit 1
           fi
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       # The checkout belongs to the runner's user, and the gate runs as root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # The gate gets Helm and actionlint from conda-forge.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - run: .ci/run
       - name: Keep the output of each part
         if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: results
           path: .nox/results
