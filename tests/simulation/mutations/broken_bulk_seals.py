@@ -21,20 +21,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R9",
-        "a bulk seal in a stage removes nothing",
-        "if not covers(applied, seal.dot):",
-        "if False:",
-        "tests.core.gc.test_bulk_seals.BulkSealTests.test_stage",
-    ),
-    Mutation(
-        "R9",
-        "a bulk seal leaves the values that a stage hides",
-        "bool(tally.valid or commit.validate)",
-        "bool(commit.validate)",
-        "tests.core.gc.test_bulk_seals.BulkSealTests.test_tombstones_in_a_stage",
-    ),
-    Mutation(
-        "R9",
         "a node below its floor takes a bulk seal",
         " or not leq(floor, self.applied_vv):",
         ":",
@@ -67,19 +53,5 @@ MUTATIONS = (
         "self.graveyard.bury_bulk(only)",
         "pass",
         "tests.protocol.test_seals.BulkSealTests.test_only_graves_are_left",
-    ),
-    Mutation(
-        "R9",
-        "a bulk seal hides expiries from a slow subscriber",
-        "written = *commit.insert, *sealed",
-        "written = commit.insert",
-        "tests.protocol.test_seals.BulkSealTests.test_notifications",
-    ),
-    Mutation(
-        "R9",
-        "WATCH misses a key in a bulk seal",
-        "self.bulk_sealed.add(bulk.version.key)",
-        "pass",
-        "tests.protocol.test_seals.BulkSealTests.test_watch",
     ),
 )

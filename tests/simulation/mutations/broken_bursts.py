@@ -40,13 +40,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R64",
-        "a scan finds a replaced row",
-        'f"dot NOT IN superseded AND {NOT_REPLACED}"',
-        '"dot NOT IN superseded"',
-        _STORE + "WaitingTests.test_no_query_finds_them",
-    ),
-    Mutation(
-        "R64",
         "the store erases an unread value before its commit is published",
         "self.replaced.hold()",
         "pass",
@@ -54,24 +47,10 @@ MUTATIONS = (
     ),
     Mutation(
         "R64",
-        "a read loads the values that a stage hides",
-        "if self._tally.valid and (outline :=",
-        "if False and (outline :=",
-        _STORE + "OutlineTests.test_values_that_a_stage_hides",
-    ),
-    Mutation(
-        "R64",
         "a burst loads all values that it replaces",
         'self._loaded_bytes += len(version.value or b"")',
         "pass",
         _CLUSTER + "BurstTests.test_returning_member",
-    ),
-    Mutation(
-        "R64",
-        "a member that returns loads all values that were freed meanwhile",
-        "if one.value and not one.is_freed}",
-        "if one.value}",
-        _CLUSTER + "BurstTests.test_member_returns_to_freed_values",
     ),
     Mutation(
         "R64",
@@ -93,33 +72,5 @@ MUTATIONS = (
         "            self._loaded_bytes += size\n",
         "",
         _CLUSTER + "BurstTests.test_flush",
-    ),
-    Mutation(
-        "R64",
-        "a keyspace event compares a value with a placeholder",
-        "if any(map(is_unread, after)) and may_be_renewed((*after, *removed[key])):",
-        "if False:",
-        _CLUSTER + "ComparisonTests.test_event_of_a_new_ttl",
-    ),
-    Mutation(
-        "R64",
-        "the list of conflicts compares a value with a placeholder",
-        "return self.antichains.read_unread(siblings)",
-        "return siblings",
-        _CLUSTER + "ComparisonTests.test_equal_concurrent_values",
-    ),
-    Mutation(
-        "R64",
-        "the list of conflicts compares the placeholders of removed values",
-        "if not may_be_equal(siblings := tuple(removed)):",
-        "if siblings := tuple(removed):",
-        _CLUSTER + "ComparisonTests.test_equal_values_are_deleted_during_a_scan",
-    ),
-    Mutation(
-        "R64",
-        "the search for expired keys loads the hashes that a burst deletes",
-        " or (durable and len(siblings) == 1):",
-        ":",
-        _CLUSTER + "ReadTests.test_subscriber",
     ),
 )

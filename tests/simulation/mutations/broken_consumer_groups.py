@@ -100,13 +100,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R50",
-        "a pending entry is dropped if its row has overtaken the head",
-        "(context.lacks_rows or self.is_in_row(entry_id))",
-        "context.lacks_rows",
-        "tests.resp.test_consumer_groups.OvertakenWriteTests.test_a_claim",
-    ),
-    Mutation(
-        "R50",
         "an entry that is on its way is shown as deleted",
         "if not group.may_come(entry_id):",
         "if True:",

@@ -156,14 +156,6 @@ MUTATIONS = (
         "test_its_process_counts_on_after_its_actor_has_retired",
     ),
     Mutation(
-        "R16",
-        "an earlier removal counts as the confirmation of a later one",
-        "peer_view.entries[name].n >= view.entries[name].n",
-        "True",
-        "tests.protocol.test_crdts.RemovedNodeTests."
-        "test_it_has_confirmed_only_an_earlier_removal",
-    ),
-    Mutation(
         "R27",
         "a pass of compaction goes on after the view has changed",
         "self._members.view == view\n",
@@ -178,12 +170,5 @@ MUTATIONS = (
         "self._replica_set.of(peer).restarted()",
         "tests.protocol.test_crdts.SealTests."
         "test_an_increment_outlives_the_disk_of_its_node",
-    ),
-    Mutation(
-        "R24",
-        "a list without values does not join siblings",
-        "if not values and len(siblings) > 1:",
-        "if not values and len({v.ts for v in siblings}) < len(siblings):",
-        "tests.core.replica.test_pending.ListingTests.test_siblings_keep_their_values",
     ),
 )

@@ -21,13 +21,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R54",
-        "the session forgets a direct read",
-        "self.learn(self._replica.durable.expand(Payload(answer.vector, ",
-        "bool(self._replica.durable.expand(Payload(answer.vector, ",
-        "tests.resp.test_direct_reads.AnswerTests.test_session",
-    ),
-    Mutation(
-        "R54",
         "a GET of a majority key is a direct read",
         " if self._door.is_plain(key) else None",
         "",

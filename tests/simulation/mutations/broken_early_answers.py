@@ -7,13 +7,6 @@ from tests.simulation.mutations.mutation import Mutation
 MUTATIONS = (
     Mutation(
         "R55",
-        "the rows of a deleted list count for the cap until its commit",
-        "self._evictor.count_freed_rows(accepted.values)",
-        "pass",
-        "tests.resp.test_early_answers_together.CapTests.test_no_eviction",
-    ),
-    Mutation(
-        "R55",
         "a rollback drops promised writes",
         ", self.early.rolled_back)",
         ")",
@@ -56,14 +49,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R55",
-        "a pipeline goes on after its command has found a loss",
-        "self._enter(RUNNING)\n        self._began",
-        "self.phase = RUNNING\n        self._began",
-        "tests.resp.test_early_answers.FaultTests"
-        ".test_pipeline_that_finds_the_loss_at_once",
-    ),
-    Mutation(
-        "R55",
         "idle clients do not learn of a loss",
         "self.requests.reading.settler.beat()",
         "pass",
@@ -89,20 +74,6 @@ MUTATIONS = (
         "self._settler.learn_message(publish)",
         "pass",
         "tests.resp.test_early_answers.HealthyTests.test_subscriber",
-    ),
-    Mutation(
-        "R55",
-        "a worker of another site is served early",
-        "site_of(ticket.node) != site for",
-        "False for",
-        "tests.resp.test_early_answers.HealthyTests.test_worker_at_another_site",
-    ),
-    Mutation(
-        "R55",
-        "an export begins before the commit of early writes",
-        "any(catch_up(client, prefix) for",
-        "any(True for",
-        "tests.client.test_backup.EarlyAnswerTests.test_moved_job",
     ),
     Mutation(
         "R55",

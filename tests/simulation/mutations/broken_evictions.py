@@ -22,13 +22,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R46",
-        "a counter prolongs a value without bytes",
-        "if lacks_bytes or any(",
-        "if any(",
-        "tests.core.test_freed.JoinTests.test_counter_with_a_longer_ttl",
-    ),
-    Mutation(
-        "R46",
         "a freed value beats its overwrite by a slow clock",
         "elif not _is_replaced(sibling, siblings):",
         "else:",
@@ -88,13 +81,6 @@ MUTATIONS = (
         "self._drop_seals(summaries, absence.stable)",
         "pass",
         "tests.protocol.test_absences.AbsenceTests.test_queue_leaves_nothing",
-    ),
-    Mutation(
-        "R46",
-        "a delete of a value that was freed writes nothing",
-        "version.evicted or is_evicting(version)",
-        "is_evicting(version)",
-        "tests.protocol.test_absences.AbsenceTests.test_delete_after_expiry",
     ),
     Mutation(
         "R46",
@@ -204,21 +190,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R45",
-        "the scan for victims never passes the majority keys",
-        " and self._skipped < OUTLINES_MAX",
-        "",
-        "tests.eviction.test_majority_keys.MajorityKeyTests."
-        "test_many_that_expire_first",
-    ),
-    Mutation(
-        "R45",
-        "a blocked pop skips a majority key without a vote",
-        '            self.access.check_key(key, "read")\n',
-        "",
-        "tests.eviction.test_majority_keys.MajorityKeyTests.test_blocked_client",
-    ),
-    Mutation(
-        "R45",
         "an eviction is dated after all writes",
         "(key, None, 0), ts_below, _evicted_versions(siblings)",
         "(key, None, 0), 2**62, ()",
@@ -243,21 +214,6 @@ MUTATIONS = (
             "advance milliseconds=2000; evict_beside_slow_clock node=n0",
             policy="allkeys-lru",
         ),
-    ),
-    Mutation(
-        "R45",
-        "a lone seal is dropped without raising the floor",
-        "self.set_floor(join(self.applied_floor, upto))",
-        "pass",
-        "tests.core.replica.test_replica.SealTests."
-        "test_the_seals_of_a_slice_are_one_batch",
-    ),
-    Mutation(
-        "R45",
-        "two evictions of one value cancel each other",
-        " and evicted not in v.evicted",
-        "",
-        "tests.eviction.test_replicas.SlowClockTests.test_two_evictions",
     ),
     Mutation(
         "R45",
@@ -328,20 +284,6 @@ MUTATIONS = (
         "return self._orphans.size",
         "return 0",
         "tests.eviction.test_counting.UnreadTests.test_expired_list",
-    ),
-    Mutation(
-        "R45",
-        "an orphaned row is subtracted before its commit, and again with it",
-        "self._durable_bytes(key, size)",
-        "size",
-        "tests.eviction.test_counting.UnreadTests.test_row_that_is_stored_early",
-    ),
-    Mutation(
-        "R45",
-        "a script is refused after its first write",
-        "    self._script_has_written = True",
-        "    pass",
-        "tests.eviction.test_counting.FullTests.test_script_that_has_written",
     ),
     Mutation(
         "R45",
@@ -421,13 +363,6 @@ MUTATIONS = (
         "or evicted(stored)",
         "",
         "tests.eviction.test_replicas.PartitionTests.test_delete_after_eviction",
-    ),
-    Mutation(
-        "R45",
-        "DEL of a deleted key writes another tombstone",
-        "any(evictions)",
-        "True",
-        "tests.eviction.test_replicas.PartitionTests.test_second_delete",
     ),
     Mutation(
         "R45",

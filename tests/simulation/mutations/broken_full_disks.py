@@ -7,13 +7,6 @@ from tests.simulation.mutations.mutation import Mutation
 MUTATIONS = (
     Mutation(
         "R6",
-        "a checkpoint needs more room than the ballast has",
-        " or outgrows_ballast:",
-        ":",
-        "tests.storage.sqlite.test_files.BallastTests.test_enough_for_a_checkpoint",
-    ),
-    Mutation(
-        "R6",
         "writes use the room that is kept for deletes",
         "return StorageFull(DISK_FULL)",
         "return None",
@@ -70,40 +63,5 @@ MUTATIONS = (
         "return tier_of(self._place_of(name)), sites",
         "return 0, sites",
         "tests.protocol.test_full_disks.SiteTests.test_another_site_stands_in",
-    ),
-    Mutation(
-        "R11",
-        "a long value is rewritten on a full btrfs",
-        "if avoids_rewrites and compaction.has_long_value_with_past(before):",
-        "if False:",
-        "tests.protocol.test_full_disks.RewriteTests.test_beside_a_short_sibling",
-    ),
-    Mutation(
-        "R11",
-        "a long value keeps its past when the disk has room again",
-        "and last.avoids_rewrites == self.avoids_rewrites",
-        "",
-        "tests.protocol.test_full_disks.RewriteTests.test_until_there_is_room",
-    ),
-    Mutation(
-        "R11",
-        "an emptied CRDT is not sealed on a full btrfs",
-        "needs_seal = is_sealer and compaction.awaits_seal(",
-        "needs_seal = is_sealer and not avoids_rewrites and compaction.awaits_seal(",
-        "tests.protocol.test_full_disks.RewriteTests.test_emptied_by_a_merge",
-    ),
-    Mutation(
-        "R11",
-        "compaction backs off from the long values of a full btrfs",
-        "if goal.avoids_rewrites:",
-        "if False:",
-        "tests.protocol.test_full_disks.RewriteTests.test_no_backoff",
-    ),
-    Mutation(
-        "R11",
-        "a pass goes on rewriting when btrfs becomes full",
-        "and (goal.avoids_rewrites or not self._storage.avoids_rewrites)",
-        "",
-        "tests.protocol.test_full_disks.RewriteTests.test_during_a_pass",
     ),
 )

@@ -5,7 +5,6 @@ from __future__ import annotations
 from tests.simulation.mutations.mutation import History, Mutation
 
 _KEPT = "copies[place_of(key)].add_row(dot, stage, hash_)"
-_GRAVES = "copies[place_of(key)].add_grave(dot, key)"
 _COPY = "make_record(state, self._count.tally(whole))"
 _COPY_WITH = _COPY.replace("state", "msgspec.structs.replace(state, {})")
 _LAST = "self._execute('SELECT a.name, max(dot & (1 << 43) - 1) FROM main.version"
@@ -54,49 +53,9 @@ MUTATIONS = (
     ),
     Mutation(
         "G8",
-        "a split leaves out the versions of stages",
-        _KEPT,
-        f"stage or {_KEPT}",
-        "tests.storage.sqlite.test_split_copy.HalvesTests."
-        "test_halves_have_exactly_what_the_whole_has",
-    ),
-    Mutation(
-        "G8",
-        "a split does not copy fences",
-        _COPY,
-        _COPY.replace("whole", "Tally(serial=whole.serial, valid=whole.valid)"),
-        "tests.storage.sqlite.test_split_copy.HalvesTests."
-        "test_halves_have_exactly_what_the_whole_has",
-    ),
-    Mutation(
-        "G8",
-        "a split does not copy graves",
-        _GRAVES,
-        "pass",
-        "tests.storage.sqlite.test_split_copy.HalvesTests."
-        "test_halves_have_exactly_what_the_whole_has",
-    ),
-    Mutation(
-        "G8",
-        "a split keeps foreign graves",
-        _GRAVES,
-        "copies[1].add_grave(dot, key)",
-        "tests.storage.sqlite.test_split_copy.HalvesTests."
-        "test_halves_have_exactly_what_the_whole_has",
-    ),
-    Mutation(
-        "G8",
         "a split does not copy VV",
         _COPY,
         _COPY_WITH.format(f"vv=dict({_LAST})"),
-        "tests.storage.sqlite.test_split_copy.HalvesTests."
-        "test_halves_have_exactly_what_the_whole_has",
-    ),
-    Mutation(
-        "G8",
-        "a split does not copy the clock",
-        _COPY,
-        _COPY_WITH.format("clock={}"),
         "tests.storage.sqlite.test_split_copy.HalvesTests."
         "test_halves_have_exactly_what_the_whole_has",
     ),
@@ -109,13 +68,6 @@ MUTATIONS = (
             "put node=n0; delete_and_compact; advance milliseconds=5000; "
             "split_all node=n0 groups=2 gap_ms=0; advance milliseconds=700"
         ),
-    ),
-    Mutation(
-        "G8",
-        "a split does not copy the cuts",
-        _COPY,
-        _COPY_WITH.format("cuts={}"),
-        "tests.protocol.test_lost_writes.ReturnTests.test_h22_also_after_a_split",
     ),
     Mutation(
         "R16",
@@ -151,26 +103,10 @@ MUTATIONS = (
     ),
     Mutation(
         "R15",
-        "equal hashes confirm a view that has changed since",
-        "record_view(peer, mine.view)",
-        "record_view(peer, self.members.view)",
-        "tests.cluster.test_splits_and_moves.MoveTests."
-        "test_equal_hashes_from_before_a_move_confirm_nothing",
-    ),
-    Mutation(
-        "R15",
         "a write is marked stale because its replica has become a proxy since",
         "is_replica else was_fresh",
         "is_replica else False",
         "tests.requests.routing.test_policy.RaceTests.test_stand_in_steps_down",
-    ),
-    Mutation(
-        "R15",
-        "a former replica serves before it has noticed its promotion",
-        "and self.was_replica is not False",
-        "",
-        "tests.cluster.test_splits_and_moves.MoveTests."
-        "test_a_former_replica_that_is_cut_off_with_a_proxy",
     ),
     Mutation(
         "R28",

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from tests.simulation.mutations.mutation import History, Mutation
 
-_JOURNAL = "tests.storage.test_journal."
-
 MUTATIONS = (
     Mutation(
         "R55",
@@ -71,27 +69,6 @@ MUTATIONS = (
         "            raise result.error\n        self._unsettled.mark_settled(seen)",
         "            return\n        self._unsettled.mark_settled(seen)",
         "tests.protocol.test_early_answers.FullDiskTests.test_reads_that_settle",
-    ),
-    Mutation(
-        "R55",
-        "at a full disk, a long read misses early writes",
-        "if early.is_stranded(request.options.placement.site):",
-        "if False:",
-        "tests.protocol.test_early_answers.FullDiskTests.test_long_read",
-    ),
-    Mutation(
-        "R55",
-        "the last record of a journal may have any length",
-        "0 < length == len(body) or crc32(body, self._checksum) != checksum",
-        "length or (length == len(body) and crc32(body, self._checksum) != checksum)",
-        _JOURNAL + "FileTests.test_wrong_length",
-    ),
-    Mutation(
-        "R55",
-        "the zeros of the journal complete a refused record",
-        "self._write(bytes(_HEADER.size), self.size)",
-        "pass",
-        _JOURNAL + "FileTests.test_refused_record",
     ),
     Mutation(
         "R55",

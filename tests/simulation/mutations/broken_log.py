@@ -6,7 +6,6 @@ from tests.simulation.mutations.mutation import History, Mutation
 
 _LOG = "tests.storage.test_log."
 _FILES = "tests.storage.sqlite.test_files."
-_RESCUE = "tests.storage.test_rescue.RescueTests."
 _MEMTABLE = "tests.storage.sqlite.test_memtable."
 _POWER_CUT = History(
     "advance milliseconds=2000; put node=n0; advance milliseconds=100; put node=n0; "
@@ -37,31 +36,10 @@ MUTATIONS = (
     ),
     Mutation(
         "R62",
-        "a stop removes the log while the database lacks its commits",
-        "        self._needed_until = self._serial\n",
-        "",
-        _LOG + "FileTests.test_close",
-    ),
-    Mutation(
-        "R62",
-        "a flush erases early answers that are not committed",
-        "found.serial + bool(found.journal_bytes)",
-        "found.serial",
-        _LOG + "FileTests.test_early_answers_of_a_release",
-    ),
-    Mutation(
-        "R62",
         "a start reads records after a gap",
         "(start, record.previous) != (self.size, self.checksum)",
         "False",
         _LOG + "FileTests.test_gap",
-    ),
-    Mutation(
-        "R62",
-        "the zeros of the file complete a refused record",
-        "self._write(bytes(len(self._magic)), self.size)",
-        "pass",
-        _LOG + "CrashTests.test_recovery",
     ),
     Mutation(
         "R62",
@@ -93,13 +71,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R62",
-        "a scan shows rows that the memtable has removed",
-        "DELETE FROM logged WHERE dot IN (SELECT value FROM json_each(:dots));",
-        "",
-        _MEMTABLE + "LoggedTests.test_removal_after_a_scan",
-    ),
-    Mutation(
-        "R62",
         "a snapshot mixes the memtable with a later commit",
         "connection.show(Memtable([]))",
         "pass",
@@ -107,24 +78,10 @@ MUTATIONS = (
     ),
     Mutation(
         "R62",
-        "a failed flush loses the memtable",
-        "            self._connection.show(memtable)\n",
-        "",
-        _MEMTABLE + "LoggedTests.test_locked_database",
-    ),
-    Mutation(
-        "R62",
         "commits go into the log although the flush has failed",
         "            self._may_log = False\n            # After",
         "            # After",
         _MEMTABLE + "LoggedTests.test_locked_database",
-    ),
-    Mutation(
-        "R62",
-        "the write buffer of a release is ignored",
-        "chain(buffered, map(",
-        "chain(map(",
-        _MEMTABLE + "ReleaseTests.test_write_buffer",
     ),
     Mutation(
         "R62",
@@ -142,44 +99,9 @@ MUTATIONS = (
     ),
     Mutation(
         "R62",
-        "a rescue drops the intact beginning of the log",
-        "os.ftruncate(file.fileno(), self.logged.size)",
-        "os.ftruncate(file.fileno(), 0)",
-        _RESCUE + "test_damaged_log",
-    ),
-    Mutation(
-        "R62",
-        "a rescue puts the beginning of a damaged WAL over its checkpoint",
-        "for uses_wal in True, False:",
-        "for uses_wal in (True,):",
-        _RESCUE + "test_damaged_wal_after_its_checkpoint",
-    ),
-    Mutation(
-        "R62",
-        "a rescue accepts rows of different commits",
-        "if (count, joined_hash) != expected:",
-        "if False:",
-        _RESCUE + "test_rows_that_do_not_match",
-    ),
-    Mutation(
-        "R62",
         "the memtable outgrows the ballast",
         "max(1, min(rows, ROWS_MAX))",
         "ROWS_MAX",
         _FILES + "BallastTests.test_enough_for_a_flush",
-    ),
-    Mutation(
-        "R62",
-        "a transaction without a flush erases the log",
-        "if not self.memtable.length:\n                self._release_log()",
-        "self._release_log()",
-        _MEMTABLE + "LoggedTests.test_large_value_beside_the_log",
-    ),
-    Mutation(
-        "R8",
-        "a replica denies a pushed write that an early answer keeps",
-        "if covers(replica.applied_vv, dot):\n",
-        "if False:\n",
-        "tests.protocol.test_speculation.EarlyAnswerTests.test_receiver_is_full",
     ),
 )

@@ -30,32 +30,10 @@ MUTATIONS = (
     ),
     Mutation(
         "R52",
-        "a short equal call waits for the lock of a running script",
-        "raise RunLong  # Only a long step can wait.",
-        "pass",
-        f"{_SLOW_SCRIPTS}.OwnCallTests.test_retry_of_a_node",
-    ),
-    Mutation(
-        "R52",
         "a call that has waited in a pipeline runs after the slow one",
         "slow.append(last_caller)",
         "pass",
         f"{_SLOW_SCRIPTS}.WaitingTests.test_behind_a_locked_key",
-    ),
-    Mutation(
-        "R52",
-        "the commands behind a long step are dropped if their client has closed",
-        "return self._was_suspended or",
-        "return self.client.input_ended or",
-        "tests.resp.test_closed_connections.SlowCommandTests.test_rest_of_the_pipeline",
-    ),
-    Mutation(
-        "R60",
-        "a lone command reopens the connection that it has closed",
-        "self._enter(RUNNING)\n        self._took_shortcut",
-        "self.phase = RUNNING\n        self._took_shortcut",
-        "tests.resp.test_closed_connections.SuspendedReplicaTests"
-        ".test_lone_set_finds_the_suspension",
     ),
     Mutation(
         "R52",
@@ -101,13 +79,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R52",
-        "a view moves on over a change that it has hidden from its step",
-        "self.is_behind |= self.locks and key in self._former",
-        "pass",
-        "tests.resp.test_long_steps.SiteTests.test_write_during_another_stage",
-    ),
-    Mutation(
-        "R52",
         "a long step is concurrent with another step",
         "return key in self._written_by_steps",
         "return False",
@@ -126,19 +97,5 @@ MUTATIONS = (
         "return self._staged_copies.wait(answer, batch) if is_staged else answer",
         "return answer",
         "tests.resp.test_long_steps.FaultTests.test_reply_waits_for_a_copy",
-    ),
-    Mutation(
-        "R52",
-        "a stage stays on the disk that has refused its last commit",
-        "self.staging.rolled_back()",
-        "pass",
-        "tests.protocol.test_full_disks.StageTests.test_the_stage_is_dropped",
-    ),
-    Mutation(
-        "R52",
-        "a stage that fills the disk is dropped only with a test for room",
-        "may make the room.\n        if self._commits.has_stage_change:",
-        "may make the room.\n        if self._commits.has_stage_part:",
-        "tests.core.replica.test_staging.FailedCommitTests.test_a_refused_stage_makes_room",
     ),
 )

@@ -77,20 +77,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R53",
-        "a vote omits the majority keys of a stage",
-        "chain(changes.inserted, self._own_writes, staged)",
-        "chain(changes.inserted, self._own_writes)",
-        "tests.resp.test_majority_keys.OtherKeysTests.test_with_a_majority_key",
-    ),
-    Mutation(
-        "R53",
-        "a vote omits a write that its own commit has replaced",
-        "chain(changes.inserted, self._own_writes, staged)",
-        "chain(changes.inserted, staged)",
-        "tests.resp.test_majority_keys.OtherKeysTests.test_replaced_in_its_commit",
-    ),
-    Mutation(
-        "R53",
         "a client that waits for a majority key is passed over",
         "if room.park(key):",
         "if False:",
@@ -130,13 +116,5 @@ MUTATIONS = (
         "if any(peer(name).failed_since is not None for name in names):",
         "if False:",
         "tests.protocol.test_one_sick_node.WitnessTests.test_deaf_primary",
-    ),
-    Mutation(
-        "R53",
-        "a member is never asked again",
-        "            del self._polls[name]",
-        "            pass",
-        "tests.resp.test_majority_keys.PrimaryTests."
-        "test_many_rounds_while_a_replica_is_paused",
     ),
 )

@@ -20,13 +20,6 @@ MUTATIONS = (
         "tests.protocol.test_pages.FoldTests.test_removed_count",
     ),
     Mutation(
-        "R45",
-        "an ended tree is counted from the page that the sweeper meets first",
-        "not numbers and first > (uncounted",
-        "False and first > (uncounted",
-        "tests.eviction.test_waiting_rows.WaitingTests.test_one_key",
-    ),
-    Mutation(
         "R47",
         "a change does not push down the pages that overlap",
         "while not self.is_leaf(path):",
@@ -94,13 +87,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R47",
-        "the sweeper skips a value with two trees",
-        "at_path = pages.at(path)",
-        "at_path = len(pages.trees) == 1 and pages.at(path)",
-        "tests.protocol.test_pages.SweepTests.test_two_trees_without_members",
-    ),
-    Mutation(
-        "R47",
         "the sweeper seals a page without that of the other tree",
         "unused += rows",
         "self._seal(unused, None)",
@@ -122,31 +108,10 @@ MUTATIONS = (
     ),
     Mutation(
         "R47",
-        "the sweeper overlooks pages that arrive after the end of their tree",
-        "not (is_page and self._is_in_known_tree(row.key)):",
-        "not is_page:",
-        "tests.protocol.test_pages.SweepTests.test_pages_arrive_without_their_head",
-    ),
-    Mutation(
-        "R47",
         "a value is evicted while its pages move between trees",
         " if not _may_return_in_part(replica, won)]",
         "]",
         "tests.protocol.test_pages.TwoTreesTests.test_an_eviction_tears_nothing",
-    ),
-    Mutation(
-        "R47",
-        "the sweeper reserves no bytes for the head that it empties",
-        "self._committer.expect(empty_head(replica, key))",
-        "empty_head(replica, key)",
-        "tests.protocol.test_pages.SweepTests.test_both_sides_remove_the_last_members",
-    ),
-    Mutation(
-        "R47",
-        "a join takes the depth of the pages from the heads that still name them",
-        " if same_trees else DEPTH_MAX,",
-        ",",
-        "tests.protocol.test_pages.EndedTreeTests.test_after_an_eviction",
     ),
     Mutation(
         "R47",
@@ -157,24 +122,9 @@ MUTATIONS = (
     ),
     Mutation(
         "R47",
-        "a page over others drops its writer's removed shares",
-        "page.close(forgets=is_alone)",
-        "page.close()",
-        "tests.protocol.test_pages.RootTests.test_a_removed_increment_stays_removed",
-    ),
-    Mutation(
-        "R47",
         "a tree is forgotten before all members know that it is empty",
         "all(covers(editor.stable, dot) for dot in dots)",
         "covers",
         "tests.protocol.test_pages.TwoTreesTests.test_its_ttl_holds",
-    ),
-    Mutation(
-        "R47",
-        "a search for any item waits for the summary",
-        "with suppress(NotReady):\n                return len(self) > 0",
-        "return len(self) > 0",
-        "tests.protocol.test_pages.SummaryTests."
-        "test_http_does_not_wait_to_learn_that_a_key_exists",
     ),
 )

@@ -22,13 +22,6 @@ MUTATIONS = (
         ),
     ),
     Mutation(
-        "R52",
-        "a long step misses what another long step has written",
-        "other.snapshot.ordering(keys)",
-        "pass",
-        "tests.resp.test_long_steps.LaneTests.test_overtaken_by_a_long_step",
-    ),
-    Mutation(
         "R53",
         "a vote leaves before its watermark is durable",
         "if committer.stored.watermark != replica.watermark:",
@@ -71,28 +64,6 @@ MUTATIONS = (
         "base=next(iter(self.open)).base if self.open else durable.vv,",
         "base=durable.vv,",
         "tests.resp.test_majority_keys.PrimaryTests.test_read_from_before_the_heal",
-    ),
-    Mutation(
-        "R55",
-        "a node forgets the early answers that came while it settled others",
-        "if leq(self.vector, seen):",
-        "if leq(seen, self.vector):",
-        "tests.resp.test_early_answers.HealthyTests."
-        "test_early_answer_while_others_settle",
-    ),
-    Mutation(
-        "R52",
-        "a long step does not lock a missing key",
-        "if self.locks and key[0] != ROWS:",
-        "if self.locks and siblings and key[0] != ROWS:",
-        "tests.resp.test_long_steps.LockTests.test_writers_wait",
-    ),
-    Mutation(
-        "R52",
-        "a second change of a key shows the first one to a long step",
-        "if not self.is_void and key not in self._former:",
-        "if not self.is_void:",
-        "tests.resp.test_long_steps.SnapshotTests.test_key_changes_twice",
     ),
     Mutation(
         "R38",

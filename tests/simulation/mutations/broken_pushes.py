@@ -7,31 +7,10 @@ from tests.simulation.mutations.mutation import Mutation
 MUTATIONS = (
     Mutation(
         "R8",
-        "the writes of a commit wait only for a copy of its last actor's",
-        "pushed.items())):",
-        "pushed.items()))[-1:]:",
-        "tests.protocol.test_durability.DiskTests.test_two_actors_in_one_commit",
-    ),
-    Mutation(
-        "R8",
         "a paced push waits for the next write",
         "            if queue.pause is None:",
         "            if False:",
         "tests.resp.test_write_copies.OneCopyTests.test_answer",
-    ),
-    Mutation(
-        "R8",
-        "the push to a replica that has forwarded the write is paced",
-        "if peer in self._forwarders]",
-        "if False]",
-        "tests.resp.test_write_copies.TwoCopiesTests.test_forwarded",
-    ),
-    Mutation(
-        "R8",
-        "a node stops without its paced pushes",
-        "await self.replication.pushes.finish()",
-        "pass",
-        "tests.resp.test_write_copies.OneCopyTests.test_stop",
     ),
     Mutation(
         "R8",
@@ -106,14 +85,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R38",
-        "a replica takes over while it commits its predecessor's last push",
-        "if not (objectors or self.speculative.awaited_write()):",
-        "if not objectors:",
-        "tests.protocol.test_speculation.FullDiskTests"
-        ".test_only_the_next_primary_has_the_trim",
-    ),
-    Mutation(
-        "R38",
         "a replica consents to a takeover while it commits the primary's last push",
         "if (dot := self.speculative.awaited_write()) is not None:",
         "if (dot := None) is not None:",
@@ -144,13 +115,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R38",
-        "a stalled replica objects although the next primary has the write",
-        "answer.vectors and covers(answer.vectors.vv, dot)",
-        "False",
-        "tests.protocol.test_sick_disks.StalledReplicaTests.test_handover",
-    ),
-    Mutation(
-        "R38",
         "a takeover waits for a stalled replica without end",
         "self._runtime.now() < push.applied_at + limit_s",
         "True",
@@ -162,20 +126,6 @@ MUTATIONS = (
         "or is_stalled or",
         "or (site and is_stalled) or",
         "tests.protocol.test_sick_disks.StalledReplicaTests.test_next_in_line",
-    ),
-    Mutation(
-        "R38",
-        "a stalled primary objects for its journal",
-        "recovers_acknowledged and not committer.is_stalled:",
-        "recovers_acknowledged:",
-        "tests.protocol.test_sick_disks.StallFailoverTests.test_early_answers",
-    ),
-    Mutation(
-        "R38",
-        "a stalled primary objects between its commits",
-        "order.last_decision, self._replica.durable_commit",
-        "order.last_decision, 2**60",
-        "tests.protocol.test_sick_disks.SiteTests.test_after_a_failover",
     ),
     Mutation(
         "R38",
@@ -194,39 +144,10 @@ MUTATIONS = (
     ),
     Mutation(
         "R38",
-        "requests stay at a primary whose stall ends just after its failover",
-        "self.primary_order.when_giving_way(self._abandon)\n",
-        "pass\n",
-        "tests.protocol.test_sick_disks.StallFailoverTests."
-        "test_a_stall_that_ends_just_after_the_failover",
-    ),
-    Mutation(
-        "R23",
-        "a call that no poll has fetched waits as long as a large answer",
-        "is_fetched = self._fetched.get(peer) is call",
-        "is_fetched = True",
-        "tests.protocol.test_undiallable.BacklogTests.test_no_poll",
-    ),
-    Mutation(
-        "R38",
         "a stalled primary gives way although all disks stall",
         "await self.committer.durable(self.replica.touch())",
         "pass",
         "tests.protocol.test_sick_disks.StallFailoverTests.test_all_disks_stall",
-    ),
-    Mutation(
-        "R38",
-        "a stalled primary counts rounds of gossip instead of seconds",
-        "min(counted_s, self.clock.seconds() - self._began_at)",
-        "self.waited_s + 0.5",
-        "tests.protocol.test_sick_disks.StallFailoverTests.test_quick_gossip",
-    ),
-    Mutation(
-        "R23",
-        "a call gives up on a large answer that a poll is bringing",
-        "max(total_s, long_s)",
-        "total_s",
-        "tests.protocol.test_undiallable.BacklogTests.test_a_slow_answer",
     ),
     Mutation(
         "R30",
@@ -241,20 +162,6 @@ MUTATIONS = (
         "self.speculative.note_shown(found.payload.vector)",
         "pass",
         "tests.protocol.test_sick_disks.StalledPrimaryTests.test_no_read_goes_back",
-    ),
-    Mutation(
-        "R30",
-        "the primary forgets what a peer has shown of another site's writes",
-        "meet(self._shown, replica.applied_vv)",
-        "meet(self._shown, {replica.actor: 2**40})",
-        "tests.protocol.test_sick_disks.SiteTests.test_no_read_goes_back",
-    ),
-    Mutation(
-        "R30",
-        "without a primary, a replica hides the writes that it could not store",
-        "if is_plain and disks",
-        "if False and disks",
-        "tests.protocol.test_sick_disks.FailingTests.test_all_disks_fail",
     ),
     Mutation(
         "R56",

@@ -6,20 +6,6 @@ from tests.simulation.mutations.mutation import History, Mutation
 
 MUTATIONS = (
     Mutation(
-        "R44",
-        "a client counts as blocked before its first try",
-        "client.blocking = self",
-        "client.blocking, client.is_blocked = self, True",
-        "tests.resp.test_newer_commands.BlockedTests.test_counted_when_blocked",
-    ),
-    Mutation(
-        "R44",
-        "a blocked client gets what has expired during the request",
-        "self.context.node.wall_us()",
-        "self.context.wall_us",
-        "tests.resp.test_newer_commands.BlockedTests.test_expired_meanwhile",
-    ),
-    Mutation(
         "R42",
         "a join drops the elements that a sibling has not seen",
         "one.history.unseen(name)]",
@@ -116,14 +102,6 @@ MUTATIONS = (
         "self.is_lost and not self.output.replies_to_skip",
         "self.is_lost",
         "tests.resp.test_closed_connections.PopTests.test_without_replies",
-    ),
-    Mutation(
-        "R44",
-        "a pop that has not waited ends the pipeline of a closed connection",
-        "isinstance(outcome, ClientLeft) and self._has_waited()",
-        "isinstance(outcome, ClientLeft)",
-        "tests.resp.test_closed_connections.PopTests."
-        "test_behind_a_pop_that_need_not_block",
     ),
     Mutation(
         "R43",

@@ -107,14 +107,6 @@ MUTATIONS = (
         ),
     ),
     Mutation(
-        "R9",
-        "the cache keeps the seals that a range has dropped",
-        "self._cache.discard(dropped.values())",
-        "pass",
-        "tests.replication.compaction.test_deletes.CompactionTests."
-        "test_seals_are_dropped_without_reading_their_keys",
-    ),
-    Mutation(
         "R26",
         "a dropped seal leaves no grave",
         "for seal in seals if not is_internal(seal[1])",

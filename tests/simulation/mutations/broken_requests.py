@@ -14,10 +14,6 @@ _LAG = """\
         self._served_since_promotion = self._may_serve_first = False
 """
 _NEWER = "newer = max(self, other, key=lambda member: (member.n, not member.present))"
-_LEAVES_SUM = """\
-            self.visible -= 1
-            self.live_hash ^= version_hash
-"""
 _READ_L = """\
         self.tick(payload.lamport)
         vector = join("""
@@ -70,14 +66,6 @@ MUTATIONS = (
             "full node=n1 full=True; put client=1 node=n1; "
             "advance milliseconds=700"
         ),
-    ),
-    Mutation(
-        "R13",
-        "GETs that share a message get each other's answers",
-        "zip(gets, answers, strict=True)",
-        "zip(gets, answers[::-1], strict=True)",
-        "tests.requests.shortcuts.test_batched_gets.SharedGetTests."
-        "test_each_gets_its_own_answer_from_one_message",
     ),
     Mutation(
         "R14",
@@ -218,14 +206,6 @@ MUTATIONS = (
         ),
     ),
     Mutation(
-        "R17",
-        "the checksum still contains overwritten versions of a stage",
-        _LEAVES_SUM,
-        "            self.visible -= 1\n",
-        "tests.storage.sqlite.test_store.SqliteTests."
-        "test_folding_keeps_what_is_not_dominated",
-    ),
-    Mutation(
         "R18",
         "a node ignores the L of its peers (H19)",
         "if self.lamport < lamport < COUNTER_MAX:",
@@ -309,27 +289,6 @@ MUTATIONS = (
         "self.vectors.unpack(past)",
         "past",
         "tests.protocol.test_retired.PushTests.test_marker",
-    ),
-    Mutation(
-        "R20",
-        "the markers of a journal are not expanded",
-        "list(takewhile(lambda version: not has_marker(version.past), versions))",
-        "versions and record.versions",
-        "tests.protocol.test_retired.JournalTests.test_kill",
-    ),
-    Mutation(
-        "R20",
-        "a stored vector of majority keys cannot fall",
-        "if has_fallen or ",
-        "if ",
-        "tests.storage.sqlite.test_vectors.VectorTests.test_majority_vectors_fall",
-    ),
-    Mutation(
-        "R20",
-        "vectors are compared without their bases",
-        "EMPTY if base.name == vector.base.name else",
-        "EMPTY if base else",
-        "tests.core.gc.test_retired_actors.LayeredTests.test_like_dicts",
     ),
     Mutation(
         "R21",

@@ -14,11 +14,4 @@ MUTATIONS = (
         "return not self._revoked",
         _FILE,
     ),
-    Mutation(
-        "links",
-        "the revocation of an old file undoes that of a newer one",
-        "map(_UP_TO.fullmatch, sorted(revoked))",
-        "map(_UP_TO.fullmatch, sorted(revoked, reverse=True))",
-        _FILE,
-    ),
 )

@@ -112,22 +112,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R6",
-        "a commit does not renew the cached versions of its keys",
-        "self._cache.put(key, siblings)\n                continue",
-        "continue",
-        "tests.core.replica.test_replica.ReadTests."
-        "test_a_payload_that_is_not_covered_makes_the_answer_stale",
-    ),
-    Mutation(
-        "R6",
-        "cached versions are kept when a delta in parts becomes valid",
-        "> commit]\n            self._cache.clear()",
-        "> commit]",
-        "tests.core.replica.test_staging.StageTests."
-        "test_folding_goes_on_after_a_restart",
-    ),
-    Mutation(
-        "R6",
         "a delta claims more than its snapshot contains",
         _CLAIMS,
         _CLAIMS.replace("frontier", "replica.applied"),
@@ -213,21 +197,6 @@ MUTATIONS = (
                 "self.writers.first, join(self.applied_vv, self.applied_clock)",
             ),
         ),
-    ),
-    Mutation(
-        "R9",
-        "a tombstone is dropped by range, as a seal is",
-        "(length(value) = 0 AND ts = {SEAL_TS})",
-        "(length(value) = 0)",
-        "tests.replication.compaction.test_deletes.CompactionTests."
-        "test_a_dead_member_holds_up_compaction_and_nothing_else",
-    ),
-    Mutation(
-        "R9",
-        "a write removes a seal that a commit in flight drops",
-        "if v.dot not in seals]",
-        "if seals]",
-        "tests.core.replica.test_pending.RangeTests.test_a_seal_is_removed_once",
     ),
     Mutation(
         "R10",

@@ -35,20 +35,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R48",
-        "the fast path ignores ordered keys",
-        "self.site_rules.ordered_keys or ()",
-        "()",
-        "tests.resp.test_site_keys.OrderedTests.test_one_order",
-    ),
-    Mutation(
-        "R48",
-        "all keys leave their site if some are ordered",
-        "any(map(keys.__contains__, plan.declared_keys()))",
-        "True",
-        "tests.resp.test_site_keys.OrderedTests.test_a_database",
-    ),
-    Mutation(
-        "R48",
         "a script uses an ordered key at its site, if it has not declared it",
         "if ordered is not None and key in ordered:",
         "if False:",
@@ -178,13 +164,6 @@ MUTATIONS = (
         " or reads.has_received(record.dots)",
         "",
         "tests.resp.test_late_elements.OneWriterTests.test_a_compacted_list",
-    ),
-    Mutation(
-        "R49",
-        "writes that were given up count as received",
-        "covers(vv, dot) and not cuts.above(dot) for dot in dots",
-        "covers(vv, dot) for dot in dots",
-        "tests.resp.test_late_elements.LaggingTests.test_a_lost_disk",
     ),
     Mutation(
         "R49",

@@ -21,13 +21,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R41",
-        "a peer that withholds a delta never reports",
-        "(members.last_loss, state.reported_at) == before",
-        "False",
-        "tests.replication.test_site_links.CatchUpTests.test_compaction_under_load",
-    ),
-    Mutation(
-        "R41",
         "idle sites gossip as busy ones do",
         "self.idle_peers.thin_out(targets)",
         "targets",

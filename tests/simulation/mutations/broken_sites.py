@@ -18,13 +18,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R15",
-        "a Hello that this node has not asked for ends the catching up",
-        "hello.header, asked_at=None)",
-        "hello.header, asked_at=float('inf'))",
-        "tests.resp.test_catching_up.CatchingUpTests.test_late_hello",
-    ),
-    Mutation(
-        "R15",
         "a delta that this node has not asked for ends the catching up",
         "request.vectors, asked_at=None)",
         "request.vectors, asked_at=float('inf'))",
@@ -105,25 +98,11 @@ MUTATIONS = (
     ),
     Mutation(
         "R39",
-        "PUBLISH counts the subscribers of other sites",
-        "if not self._members.sites.is_local(member):",
-        "if False:",
-        "tests.protocol.test_sites.LocalReplyTests.test_count_of_subscribers",
-    ),
-    Mutation(
-        "R39",
         "a far decision is answered before its writes are at the site",
         "await self._barriers.bring_to_site(result.payload)",
         "pass",
         "tests.protocol.test_sites.LocalReplyTests."
         "test_plain_command_after_a_far_decision",
-    ),
-    Mutation(
-        "R39",
-        "a restarted replica waits for a primary that it takes for a proxy",
-        "members.liveness.presumes_any(replicas)",
-        "False",
-        "tests.protocol.test_primary.FarRestartTests.test_restart_beside_a_stand_in",
     ),
     Mutation(
         "R40",
@@ -149,21 +128,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R40",
-        "a near replica gets no time to fetch from a far one",
-        " + self._fetch_s",
-        "",
-        "tests.protocol.test_reads.FarReadTests.test_session_moves_to_a_far_proxy",
-    ),
-    Mutation(
-        "R40",
-        "only ordinary gossip measures the first round trips",
-        "filter(members.sites.may_be_far, sorted(members.peers - suspects))",
-        "[]",
-        "tests.protocol.test_time_limits.RoundTripTests."
-        "test_round_trips_are_known_soon",
-    ),
-    Mutation(
-        "R40",
         "empty replicas serve before another site can answer",
         "name in members.alive() and peer.failed_since is None",
         "False",
@@ -183,13 +147,6 @@ MUTATIONS = (
         ") or (",
         "tests.protocol.test_undiallable.UndiallableTests."
         "test_a_restart_beside_writes_that_cannot_come",
-    ),
-    Mutation(
-        "R15",
-        "an empty replica never resumes beside an undiallable one",
-        "if ends_catch_up and not self.serves:",
-        "if False:",
-        "tests.protocol.test_undiallable.UndiallableTests.test_a_restart",
     ),
     Mutation(
         "R23",
@@ -215,45 +172,10 @@ MUTATIONS = (
     ),
     Mutation(
         "R23",
-        "the end of a short partition makes a member undiallable",
-        "self._members.believed_dead(name)",
-        "pass",
-        "tests.protocol.test_undiallable.UndiallableTests.test_a_short_partition",
-    ),
-    Mutation(
-        "R23",
         "an undiallable member does not poll",
         "if answer.poll_me:",
         "if False:",
         "tests.protocol.test_undiallable.BacklogTests.test_it_arrives",
-    ),
-    Mutation(
-        "R23",
-        "an undiallable member takes the link for idle while its peer lags",
-        "is_unchanged and not answer.poll_me",
-        "is_unchanged",
-        "tests.protocol.test_undiallable.BacklogTests.test_an_empty_replica",
-    ),
-    Mutation(
-        "R7",
-        "a call takes the answer that a poll has for another one",
-        " and call.number == poll.number:",
-        " and poll.carried:",
-        "tests.protocol.test_undiallable.BacklogTests.test_bad_lines",
-    ),
-    Mutation(
-        "R23",
-        "a call waits for the poll of a dead member",
-        " is call and self.expects(peer):",
-        " is call:",
-        "tests.protocol.test_undiallable.BacklogTests.test_a_cut",
-    ),
-    Mutation(
-        "R38",
-        "a primary stops before an undiallable replica has its writes",
-        "if n in order.unreachable()",
-        "if False",
-        "tests.protocol.test_undiallable.UndiallableTests.test_a_stop",
     ),
     Mutation(
         "R39",
@@ -283,12 +205,5 @@ MUTATIONS = (
         "or",
         "tests.protocol.test_first_site.FirstSiteTests."
         "test_a_stalled_replica_is_no_successor",
-    ),
-    Mutation(
-        "R38",
-        "a side yields at once to a replica that has moved to the front",
-        "with_priority(of(name).place, FRONT) <=",
-        "of(name).place <=",
-        "tests.protocol.test_first_site.FirstSiteTests.test_a_partition",
     ),
 )

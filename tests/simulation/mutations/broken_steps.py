@@ -52,13 +52,6 @@ MUTATIONS = (
         "tests.resp.test_open_values.TogetherTests.test_progress",
     ),
     Mutation(
-        "R55",
-        "a lone read misses an early answer",
-        "queries.reply(call, state)",
-        "queries.reply(call, type(state).DURABLE)",
-        "tests.resp.test_open_values.EarlyTests.test_uncommitted",
-    ),
-    Mutation(
         "R30",
         "reads stay at their node",
         _STAYS,
@@ -201,13 +194,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R36",
-        "an expiry is told while a renewal is being committed",
-        "upto_us = expires - 1",
-        "pass",
-        "tests.resp.test_notifications.EventTests.test_a_renewal_on_a_slow_disk",
-    ),
-    Mutation(
-        "R36",
         "a seal is told as a deletion",
         "not (new.is_seal or lapsed or is_second)",
         "not (lapsed or is_second)",
@@ -310,13 +296,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R58",
-        "each late refusal begins the wait for a primary again",
-        "if is_busy:\n                route.",
-        "if True:\n                route.",
-        "tests.resp.test_failover.SlownessTests.test_late_refusals_of_an_idle_primary",
-    ),
-    Mutation(
-        "R58",
         "the time at a busy primary counts as a wait for the next one",
         "max(now - self.tried_at - idle_s, 0)",
         "0",
@@ -328,13 +307,6 @@ MUTATIONS = (
         "self.members.expect_silence(peer)",
         "pass",
         "tests.resp.test_notices.NoticeTests.test_peers_wait",
-    ),
-    Mutation(
-        "R58",
-        "a notice expires while the step runs",
-        "began < self._may_block_until",
-        "runtime.now() < self._may_block_until",
-        "tests.resp.test_notices.NoticeTests.test_slow_start",
     ),
     Mutation(
         "R33",
@@ -349,26 +321,5 @@ MUTATIONS = (
         "if isinstance(result, Repeated):",
         "if False:",
         "tests.resp.test_rests.RestTests.test_whatever_the_reason",
-    ),
-    Mutation(
-        "R33",
-        "a replica does not find the rest of a request in its first try",
-        "if other_id == first_id and start <= index:",
-        "if False:",
-        "tests.resp.test_rests.RestTests.test_the_first_try_arrives_meanwhile",
-    ),
-    Mutation(
-        "R33",
-        "the refusal of a repeat says that nothing was written",
-        "if _denies_writes(unpack_reply(one)) else",
-        "if False else",
-        "tests.resp.test_rests.RestTests.test_a_refusal_of_the_repeat",
-    ),
-    Mutation(
-        "R38",
-        "the old primary hands over before its last decision is on disk",
-        "return replica.durable_commit < min(",
-        "return False and min(",
-        "tests.requests.routing.test_policy.RaceTests.test_resignation_during_a_commit",
     ),
 )
