@@ -105,4 +105,11 @@ MUTATIONS = (
         "if True:",
         "tests.resp.test_consumer_groups.OvertakenWriteTests.test_a_claim",
     ),
+    Mutation(
+        "R50",
+        "a node that has removed all others gives the ids of a stream no offset",
+        "if len(view.entries) > 1 else None",
+        "if self._members.peers else None",
+        "tests.protocol.test_stream_ids.RemovalTests.test_two_nodes_remove_each_other",
+    ),
 )

@@ -90,6 +90,14 @@ MUTATIONS = (
         "tests.resp.test_crdts.ConflictTests.test_each_row",
     ),
     Mutation(
+        "R33",
+        "the primary repeats a decision although a peer's restart has lost its id",
+        "            self._members.last_restart,\n",
+        "",
+        "tests.resp.test_failover.RepeatTests"
+        ".test_the_next_primary_gets_the_write_without_its_id",
+    ),
+    Mutation(
         "R34",
         "removals are forgotten before they are stable",
         "if not covers(known.stable, sweep.dot):",
@@ -154,6 +162,14 @@ MUTATIONS = (
         "]",
         "tests.protocol.test_crdts.RemovedNodeTests."
         "test_its_process_counts_on_after_its_actor_has_retired",
+    ),
+    Mutation(
+        "R34",
+        "removals are dropped before the last writes of a removed node arrive",
+        " or self._lacks_last_writes()",
+        "",
+        "tests.protocol.test_crdts.RemovedNodeTests."
+        "test_its_changes_arrive_long_after_its_confirmation",
     ),
     Mutation(
         "R27",

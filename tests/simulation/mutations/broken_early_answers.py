@@ -82,4 +82,32 @@ MUTATIONS = (
         "is_stale = False",
         "tests.client.test_backup.EarlyAnswerTests.test_full_disk",
     ),
+    Mutation(
+        "R55",
+        "the confirmation of a pop is lost with an early answer",
+        "self._orphans.put(key, True)",
+        "pass",
+        "tests.resp.test_early_pops.ConfirmationTests.test_primary_is_killed",
+    ),
+    Mutation(
+        "R55",
+        "a confirmation waits for the commit of its pop",
+        "is_same = not vector or order.first == order.of(self._sites.own).first",
+        "is_same = not vector",
+        "tests.resp.test_early_pops.ConfirmationTests.test_hurried_stop",
+    ),
+    Mutation(
+        "R55",
+        "a read beside a late commit misses an early write",
+        "if key in changed or antichains.is_changing_all:",
+        "if False:",
+        "tests.resp.test_early_pops.SlowDiskTests.test_reads",
+    ),
+    Mutation(
+        "R55",
+        "commands wait for a primary that only sends",
+        "and unanswered_s < self.runtime.settings.dead_after_s",
+        "",
+        "tests.protocol.test_time_limits.DeafPrimaryTests.test_held_commands",
+    ),
 )

@@ -98,6 +98,21 @@ MUTATIONS = (
         "tests.protocol.test_absences.AbsenceTests.test_clocks_ahead",
     ),
     Mutation(
+        "R46",
+        "the SQL drops the pasts beside a freed value",
+        " OR substr(value, 1, 1) = x'{FREED.hex()}')",
+        ")",
+        "tests.protocol.test_absent_versions.ExpiredTests."
+        "test_overwritten_with_a_slow_clock",
+    ),
+    Mutation(
+        "R46",
+        "clients see a freed value that a sibling has replaced",
+        "in _originals(siblings).items() if",
+        "in zip(siblings, siblings) if",
+        "tests.protocol.test_absent_versions.ExpiredTests.test_renewal_is_no_conflict",
+    ),
+    Mutation(
         "R34",
         "a writer keeps its removed shares",
         "if writer in packed]",

@@ -1,4 +1,4 @@
-"""Ways to break R55 that histories notice, and to undo the repairs that they led to."""
+"""Ways to break the journal of early answers, and what follows a crash (R55)."""
 
 from __future__ import annotations
 

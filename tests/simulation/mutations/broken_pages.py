@@ -127,4 +127,18 @@ MUTATIONS = (
         "covers",
         "tests.protocol.test_pages.TwoTreesTests.test_its_ttl_holds",
     ),
+    Mutation(
+        "R47",
+        "writers change pages faster than a summary is built",
+        "budget = leaves + min(changed,",
+        "budget = leaves + min(0,",
+        "tests.resp.test_pages.SummaryTests.test_writers_starve_no_command",
+    ),
+    Mutation(
+        "R47",
+        "an increment in a page counts as no addition",
+        "page.add(name, amount))",
+        "page.add(name, amount), adds=False)",
+        "tests.resp.test_crdts.ConflictTests.test_each_row_in_pages",
+    ),
 )

@@ -1,4 +1,4 @@
-"""Ways to break paced and speculative pushes (R8), and their frames (R56)."""
+"""Ways to break paced, speculative and preloaded pushes (R8), and frames (R56)."""
 
 from __future__ import annotations
 
@@ -104,6 +104,35 @@ MUTATIONS = (
         "is_welcome=not self.events.has_readers",
         "is_welcome=True",
         "tests.protocol.test_speculation.ReadTests.test_a_notification",
+    ),
+    Mutation(
+        "R8",
+        "a replica applies a push whose preloaded value it has dropped",
+        ".with_preloaded(peer, request):",
+        ".with_preloaded(peer, request) or request:",
+        "tests.resp.test_large_values.PreloadTests.test_value_is_gone",
+    ),
+    Mutation(
+        "R8",
+        "gossip repeats a large value that is being pushed",
+        "is_serving and self.large_values.is_under_way(vectors.vv)",
+        "False",
+        "tests.resp.test_large_values.PreloadTests.test_sent_once",
+    ),
+    Mutation(
+        "R8",
+        "a former primary acknowledges a write that its successor lacks",
+        "bool(others) and others <= holders",
+        "True",
+        "tests.protocol.test_speculation.FullDiskTests."
+        "test_a_successor_lacks_the_write",
+    ),
+    Mutation(
+        "R8",
+        "a replica that stops gets speculative pushes",
+        "in self._peers() if self._replica_set.of(peer).place]",
+        "in self._peers()]",
+        "tests.protocol.test_speculation.FullDiskTests.test_a_replica_has_just_stopped",
     ),
     Mutation(
         "R38",

@@ -132,6 +132,13 @@ MUTATIONS = (
         "tests.resp.test_queues.ReceiptTests.test_the_node_of_a_worker_dies",
     ),
     Mutation(
+        "R43",
+        "a pop is undone while its confirmation is on the way",
+        "any(one.is_seal for one in self._replica.antichains.durable(key))",
+        "False",
+        "tests.resp.test_queues.ReceiptTests.test_a_confirmation_behind_a_backlog",
+    ),
+    Mutation(
         "R44",
         "the client that blocked last is served first",
         "return list(self._queues.get(key, ()))",

@@ -55,6 +55,13 @@ MUTATIONS = (
         "test_page_that_lacks_what_its_writes_depend_on_is_stale",
     ),
     Mutation(
+        "R24",
+        "listings pass over hidden values",
+        " OR {IS_HIDDEN})",
+        ")",
+        "tests.storage.sqlite.test_hiding.HidingTests.test_steps_do_not_grow",
+    ),
+    Mutation(
         "R25",
         "the VV of a peer counts before this node covers it",
         "in self._ahead if leq(peer_vv, own_vv)]:",
@@ -105,6 +112,13 @@ MUTATIONS = (
             modes=("plain",),
             settings="local",
         ),
+    ),
+    Mutation(
+        "R25",
+        "the answer to a pull does not name the writes that a proxy has dropped",
+        "{} if header.whole else dict(self.replica.durable.dropped)",
+        "{}",
+        "tests.protocol.test_reads.StalenessTests.test_a_proxy_that_has_dropped_writes",
     ),
     Mutation(
         "R26",
@@ -351,6 +365,22 @@ MUTATIONS = (
         "if not self.actor:",
         "tests.protocol.test_lost_writes.DeletedMeanwhileTests."
         "test_h27_the_value_stays_deleted",
+    ),
+    Mutation(
+        "R28",
+        "the copies of all returning writes share their actors",
+        "has_past = leq(past, replica.applied.vv)",
+        "has_past = True",
+        "tests.protocol.test_lost_writes.ReturnTests."
+        "test_a_copy_replaces_no_write_that_another_key_names",
+    ),
+    Mutation(
+        "R28",
+        "a new node gives up the writes of the cluster to which it will be added",
+        "and (self.members.view or replica.durable.vv)",
+        "",
+        "tests.protocol.test_lost_writes.NewNodeTests."
+        "test_an_empty_node_gives_up_nothing",
     ),
     Mutation(
         "R29",

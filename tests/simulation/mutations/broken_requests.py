@@ -68,6 +68,20 @@ MUTATIONS = (
         ),
     ),
     Mutation(
+        "R13",
+        "a large read fails with the one replica that was asked for it",
+        "if results or left_s < settings.read_try_s",
+        "if tries or left_s < settings.read_try_s",
+        "tests.protocol.test_large_reads.RedisTests.test_killed",
+    ),
+    Mutation(
+        "R13",
+        "a read that is too long runs at each replica in turn",
+        "left_s = until - runtime.now()\n            if results",
+        "left_s = settings.long_read_s\n            if results",
+        "tests.protocol.test_large_reads.RedisTests.test_slow_read_runs_once",
+    ),
+    Mutation(
         "R14",
         "the payload of a read names only the winner (H3)",
         _READ_PAYLOAD,
@@ -101,6 +115,13 @@ MUTATIONS = (
         "self.lamport),\n",
         "tests.core.replica.test_replica.ReadTests."
         "test_a_payload_that_is_not_covered_makes_the_answer_stale",
+    ),
+    Mutation(
+        "R14",
+        "a replica passes a long read on with the time limit of a short one",
+        "request.operation is Operation.QUERY and not is_patient",
+        "request.operation is Operation.QUERY",
+        "tests.protocol.test_sick_disks.RelayedReadTests.test_long_read",
     ),
     Mutation(
         "R15",
@@ -142,6 +163,35 @@ MUTATIONS = (
         "if False",
         "tests.cluster.test_views.SuccessorTests."
         "test_a_dead_predecessor_is_not_waited_for",
+    ),
+    Mutation(
+        "R15",
+        "new replicas catch up with each other when a peer has raised K",
+        "moved |= bool(mine) and count.k > members.k",
+        "pass",
+        "tests.protocol.test_catching_up.CatchUpTests.test_k_is_raised_in_a_partition",
+    ),
+    Mutation(
+        "R15",
+        "a node that has missed its removal does not catch up",
+        "is_added |= by_peer and _missed_removal(",
+        "is_added |= False and _missed_removal(",
+        "tests.protocol.test_catching_up.CatchUpTests."
+        "test_return_after_an_unnoticed_removal",
+    ),
+    Mutation(
+        "R15",
+        "a step runs although its node has become a proxy while it waited",
+        "self._catch_up_check.check(accepted.request)",
+        "pass",
+        "tests.protocol.test_catching_up.DemotionTests.test_first_command",
+    ),
+    Mutation(
+        "R15",
+        "a queued step is refused if its node has become a proxy",
+        "NotPrimary, Postponed, NotReady)",
+        "NotPrimary, NotReady)",
+        "tests.protocol.test_catching_up.DemotionTests.test_later_command",
     ),
     Mutation(
         "R16",
@@ -187,6 +237,14 @@ MUTATIONS = (
         "own_count = own_count.join(count) if own_view.entries else count",
         "own_count = own_count if own_view.entries else count",
         History("k node=n0 k=3; advance milliseconds=2500"),
+    ),
+    Mutation(
+        "R16",
+        "a restart ends the wait of a new replica for the former one",
+        "        self.was_replica = None\n",
+        "        self.was_replica = None\n"
+        "        self._replica.membership.set_after_move(False)\n",
+        "tests.protocol.test_catching_up.CatchUpTests.test_restart_after_a_move",
     ),
     Mutation(
         "R17",
@@ -291,6 +349,13 @@ MUTATIONS = (
         "tests.protocol.test_retired.PushTests.test_marker",
     ),
     Mutation(
+        "R20",
+        "a forwarded payload with an unknown marker is refused",
+        "convert, retired.unpack)",
+        "convert, convert)",
+        "tests.protocol.test_payloads.UnknownMarkerTests.test_a_forwarded_read",
+    ),
+    Mutation(
         "R21",
         "writes of a batch do not come after each other",
         "if writes > 1:",
@@ -372,6 +437,21 @@ MUTATIONS = (
         "self.is_first() and self._has_taken_over",
         "bool(self.place)",
         "tests.requests.routing.test_policy.RaceTests.test_one_of_several_wins",
+    ),
+    Mutation(
+        "R23",
+        "an overtaken header takes the place of a replica away",
+        "if header.place or header.wall_us > self.wall_us:",
+        "if True:",
+        "tests.protocol.test_primary.QueueTests.test_an_overtaken_header",
+    ),
+    Mutation(
+        "R23",
+        "a restarted node overlooks a primary that stands in for a dead replica",
+        "if len(replicas) < len(order) and ",
+        "if False and ",
+        "tests.protocol.test_primary.QueueTests."
+        "test_restart_while_a_stand_in_is_the_primary",
     ),
     Mutation(
         "R37",

@@ -162,6 +162,30 @@ MUTATIONS = (
         "test_a_delta_ends_with_the_process_that_began_it",
     ),
     Mutation(
+        "R7",
+        "the abandoned deltas of one peer keep others from pulling",
+        "receivers.count(transfer.peer) > 1",
+        "transfer.peer == peer",
+        "tests.protocol.test_deltas.AbandonedDeltaTests."
+        "test_abandoned_deltas_of_one_peer",
+    ),
+    Mutation(
+        "R7",
+        "a resumed full join lists its live dots anew",
+        "folded = not snapshot.result.unfolded",
+        "folded = False",
+        "tests.protocol.test_deltas.ResumedFullJoinTests."
+        "test_finishes_under_steady_writes",
+    ),
+    Mutation(
+        "R7",
+        "a resumed full join keeps its list although the sender has compacted since",
+        "and leq(delta.floor, join(fence.claim, stage.base))",
+        "and fence",
+        "tests.core.replica.test_staging.StageTests."
+        "test_when_the_rest_continues_a_list",
+    ),
+    Mutation(
         "R8",
         "a push is accepted although versions before it are missing",
         "else vv.get(actor, 0) == counter - 1",
@@ -197,6 +221,13 @@ MUTATIONS = (
                 "self.writers.first, join(self.applied_vv, self.applied_clock)",
             ),
         ),
+    ),
+    Mutation(
+        "R9",
+        "seals do not wait for a slower replica",
+        "while self._backpressure.outruns_pushes():",
+        "while False:",
+        "tests.protocol.test_seals.ManySealsTests.test_slow_replica",
     ),
     Mutation(
         "R10",
@@ -266,6 +297,21 @@ MUTATIONS = (
                 "if pasts:",
             ),
         ),
+    ),
+    Mutation(
+        "R11",
+        "an empty CRDT keeps its past beside a tombstone",
+        "v.value is not None or v.is_seal for v in siblings",
+        "True for v in siblings",
+        "tests.protocol.test_crdt_compaction.PassTests."
+        "test_an_empty_value_beside_a_tombstone",
+    ),
+    Mutation(
+        "R11",
+        "a tombstone is rewritten just before its seal",
+        "needs_seal or compaction.is_sealed_soon(before[0])",
+        "needs_seal",
+        "tests.protocol.test_seals.ManySealsTests.test_tombstones_are_not_rewritten",
     ),
     Mutation(
         "R12",

@@ -1,4 +1,4 @@
-"""Ways to break the rules for sites and distance."""
+"""Ways to break the rules for sites, distance and the lines between sites."""
 
 from __future__ import annotations
 
@@ -205,5 +205,40 @@ MUTATIONS = (
         "or",
         "tests.protocol.test_first_site.FirstSiteTests."
         "test_a_stalled_replica_is_no_successor",
+    ),
+    Mutation(
+        "R39",
+        "a session fetches far writes from a far node although its site has them",
+        "origins |= {name for name in peers if self._replica_set.of(name).holds_all}",
+        "pass",
+        "tests.protocol.test_sites.NearFetchTests.test_only_a_demoted_replica_has_it",
+    ),
+    Mutation(
+        "R41",
+        "all nodes of a site fetch a large delta at once",
+        "may_object and self.site_lock.objects(peer)",
+        "False",
+        "tests.replication.test_site_links.CatchUpTests.test_once",
+    ),
+    Mutation(
+        "R41",
+        "gossip carries large deltas between sites",
+        "delta if is_small(delta) else None",
+        "delta",
+        "tests.replication.test_site_links.CatchUpTests.test_once",
+    ),
+    Mutation(
+        "R41",
+        "idle sites gossip as busy ones do",
+        "self.idle_peers.thin_out(targets)",
+        "targets",
+        "tests.replication.test_site_links.IdleTests.test_traffic",
+    ),
+    Mutation(
+        "R41",
+        "signs of life take a detour at the usual pace",
+        " + detours(members)",
+        "",
+        "tests.replication.test_site_links.IdleTests.test_one_link",
     ),
 )

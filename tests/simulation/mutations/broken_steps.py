@@ -200,6 +200,13 @@ MUTATIONS = (
         "tests.resp.test_notifications.EventTests.test_a_deletion_is_told_once",
     ),
     Mutation(
+        "R36",
+        "the time limit of PUBLISH includes the wait for earlier batches",
+        "if latest <= since:",
+        "if True:",
+        "tests.resp.test_pubsub.FarTests.test_burst",
+    ),
+    Mutation(
         "R22",
         "the copy of a request that wrote nothing gets an answer of its own",
         "self._unwritten.get(options.id)",
@@ -307,6 +314,64 @@ MUTATIONS = (
         "self.members.expect_silence(peer)",
         "pass",
         "tests.resp.test_notices.NoticeTests.test_peers_wait",
+    ),
+    Mutation(
+        "R58",
+        "each step of a command waits again for a silent replica",
+        "request.conditional or name not in silent",
+        "True",
+        "tests.requests.freshness.test_staleness.SilentReplicaTests."
+        "test_only_a_condition_waits_again",
+    ),
+    Mutation(
+        "R58",
+        "a replica that accepts no connection does not count as silent",
+        "not has_ended or self._pulls.was_unanswered(name, since=now)",
+        "not has_ended",
+        "tests.protocol.test_time_limits.FollowUpTests."
+        "test_primary_accepts_no_connection",
+    ),
+    Mutation(
+        "R58",
+        "each follow-up waits for a silent replica that it has not tried",
+        "names if is_follow_up(request.options.id) else tried",
+        "tried",
+        "tests.protocol.test_time_limits.FollowUpTests.test_another_replica_is_silent",
+    ),
+    Mutation(
+        "R58",
+        "each follow-up pulls as for the first step of a connection",
+        "request = request.with_options(max_staleness_s=None)",
+        "pass",
+        "tests.protocol.test_time_limits.FollowUpTests.test_new_connection",
+    ),
+    Mutation(
+        "R58",
+        "each silent try of an increment begins its time limit again",
+        "route.discount_busy_time(self.runtime.now(), idle_s=settings.dead_after_s)",
+        "route.ends_at = self.runtime.now() + settings.failover_s",
+        "tests.protocol.test_time_limits.ReplyTimeTests.test_many_silent_tries",
+    ),
+    Mutation(
+        "R58",
+        "a step that is sent again waits for a primary again",
+        " - routing.waited_s,",
+        ",",
+        "tests.protocol.test_time_limits.SentBackTests.test_one_wait_for_a_primary",
+    ),
+    Mutation(
+        "R58",
+        "each follow-up request waits for a primary again",
+        "settings.request_s - min(waited_s, settings.handover_s)",
+        "settings.request_s",
+        "tests.protocol.test_time_limits.FollowUpTests.test_one_wait_for_a_primary",
+    ),
+    Mutation(
+        "R58",
+        "follow-up requests get nothing of the rest of the wait for a primary",
+        "read_try_s if route.unanswered_tries else",
+        "read_try_s if request.options.attempt.tried else",
+        "tests.protocol.test_time_limits.FollowUpTests.test_whole_wait_for_a_primary",
     ),
     Mutation(
         "R33",
