@@ -27,8 +27,8 @@ MUTATIONS = (
     Mutation(
         "links",
         "a large value does not wait while its first part travels",
-        "self._count_waiting()  # A part",
-        "pass  # A part",
+        "batch.progress.since\n        self._count_waiting()",
+        "batch.progress.since",
         "tests.links.test_harsh_histories.StatusTests.test_a_large_value_under_way",
     ),
     Mutation(

@@ -79,8 +79,8 @@ MUTATIONS = (
     Mutation(
         "R62",
         "commits go into the log although the flush has failed",
-        "            self._may_log = False\n            # After",
-        "            # After",
+        "fences, dropped\n            self._may_log = False",
+        "fences, dropped",
         _MEMTABLE + "LoggedTests.test_locked_database",
     ),
     Mutation(

@@ -6,7 +6,7 @@ from tests.simulation.mutations.broken_crdts import PROXY_REPORTS_CLOCK
 from tests.simulation.mutations.mutation import History, Mutation
 
 _STAYS = "reads_locally = self.readonly and needs is StepKind.READS"
-_PEER = "an at-most-once request would stay unknown.\n"
+_MAY_SEND = "return not (peer.silent or (request.runs_once and is_failing))"
 
 MUTATIONS = (
     Mutation(
@@ -26,8 +26,8 @@ MUTATIONS = (
     Mutation(
         "R59",
         "steps run together at the cap",
-        "or writes.refusal  #",
-        "#",
+        "or writes.refusal",
+        "",
         "tests.resp.test_open_values.CapTests.test_each_step",
     ),
     Mutation(
@@ -283,8 +283,8 @@ MUTATIONS = (
     Mutation(
         "R58",
         "a peer is skipped without a reason",
-        _PEER,
-        f"{_PEER}        peer.silent |= self.runtime.rng.random() < 0.1\n",
+        _MAY_SEND,
+        f"peer.silent |= self.runtime.rng.random() < 0.1\n        {_MAY_SEND}",
         History(
             "race apart=False; race draw=1 apart=False; race draw=2 apart=False; "
             "race draw=3 apart=False; race draw=4 apart=False; "

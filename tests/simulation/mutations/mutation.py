@@ -52,7 +52,10 @@ class Mutation:
     says: str
     """What the patched package does wrong."""
     old: str
-    """The package, without the simulator, contains this text exactly once."""
+    """
+    The package, without the simulator, contains this text exactly once.  It is code,
+    with no part of a comment or docstring.
+    """
     new: str
     killer: Killer
     also: tuple[tuple[str, str], ...] = ()

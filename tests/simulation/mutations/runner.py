@@ -55,7 +55,8 @@ CPU_S_MAX = 120
 
 
 @lru_cache(maxsize=1)
-def _sources() -> dict[str, str]:
+def sources() -> dict[str, str]:
+    """Return the texts of the modules that a mutation may change, by their paths."""
     paths = set(PACKAGE.rglob("*.py")) - set(PACKAGE.glob("simulation/**/*.py"))
     return {str(path): path.read_text("utf-8") for path in paths}
 
@@ -68,7 +69,7 @@ def patched(mutation: Mutation) -> dict[str, str]:
     """
     changed: dict[str, str] = {}
     for old, new in ((mutation.old, mutation.new), *mutation.also):
-        texts = _sources() | changed
+        texts = sources() | changed
         hits = [path for path, text in texts.items() if old in text]
         count = sum(texts[path].count(old) for path in hits)
         if count != 1:

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import tokenize
 from dataclasses import replace
+from functools import lru_cache
+from io import StringIO
+from itertools import accumulate
 
 from twisted.python.reflect import namedAny
 from twisted.trial.unittest import SynchronousTestCase
@@ -16,17 +20,41 @@ from tests.simulation.mutations.runner import (
     check,
     concerned,
     patched,
+    sources,
 )
 from twisted_kvs.simulation.histories import SETTINGS
 from twisted_kvs.simulation.testbed import OPERATIONS
 
 RULES = {f"R{number}" for number in range(1, 65)} | {"G2", "G5", "G8", "links"}
+BEFORE_STATEMENT = tokenize.NEWLINE, tokenize.INDENT, tokenize.DEDENT
 
 
 def named(words: str) -> Mutation:
     """Find the one mutation with this description."""
     (mutation,) = (m for m in MUTATIONS if words in m.says)
     return mutation
+
+
+@lru_cache(maxsize=1000)
+def find_prose(source: str) -> list[range]:
+    """Return the offsets of each comment and docstring, also those of attributes."""
+    starts = [0, *accumulate(map(len, StringIO(source)))]
+    found, begins_statement = [], True
+    for token in tokenize.generate_tokens(StringIO(source).readline):
+        is_docstring = token.type == tokenize.STRING and begins_statement
+        if is_docstring or token.type == tokenize.COMMENT:
+            first, end = (starts[row - 1] + at for row, at in (token.start, token.end))
+            found.append(range(first, end))
+        if token.type not in (tokenize.COMMENT, tokenize.NL):
+            begins_statement = token.type in BEFORE_STATEMENT
+    return found
+
+
+def matches_prose(old: str, source: str) -> bool:
+    """Whether a text overlaps a comment or docstring of a module that contains it."""
+    first = source.index(old)
+    end = first + len(old)
+    return any(first < one.stop and one.start < end for one in find_prose(source))
 
 
 class MutationTests(SynchronousTestCase):
@@ -41,6 +69,25 @@ class MutationTests(SynchronousTestCase):
             self.assertTrue(patched(mutation), mutation)
         with self.assertRaises(ValueError):
             patched(replace(MUTATIONS[0], old="no such text"))
+
+    def test_each_matches_only_code(self) -> None:
+        """A comment or docstring can be reworded without adapting a mutation."""
+        matches = [
+            f"{mutation}: {old!r}"
+            for mutation in MUTATIONS
+            for old, _ in ((mutation.old, mutation.new), *mutation.also)
+            for source in sources().values()
+            if old in source and matches_prose(old, source)
+        ]
+        self.assertEqual(matches, [])
+
+    def test_prose_is_told_from_code(self) -> None:
+        """One character of a comment or docstring counts, but no string in code."""
+        source = '"""Module."""\nA = (\n    "#sql"  # Why.\n)\n"""Attribute."""\nB = 1'
+        for old in ("Module", 'sql"  #', "Why", ".\n)", ')\n"', '"\nB'):
+            self.assertTrue(matches_prose(old, source), old)
+        for old in ("\nA = (", '"#sql"  ', "\n)\n", "B = 1"):
+            self.assertFalse(matches_prose(old, source), old)
 
     def test_each_rule_is_broken(self) -> None:
         """Each rule of the protocol has at least one mutation."""
