@@ -4,16 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.causality import DOT_COUNTER_MAX, Actor, Dot
+from twisted_kvs.core.messages.peer import DroppedEvictions
 from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
 from twisted_kvs.core.versions import Version
 from twisted_kvs.storage.api import START, STORED_COUNTER_MAX, SnapshotLost
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 
 from .commits import (
+    NAME,
     A,
     B,
     C,
@@ -183,6 +186,16 @@ class StorageContract(StorageCase):
         self.assertEqual(self.stored, commit.state)
         self.assertEqual(self.storage.result, before)
         self.assertEqual(dots(self.visible()), [(A, n) for n in range(1, 30)])
+
+    def test_latest_filter_of_evictions_is_there_after_a_crash(self) -> None:
+        """With an older filter, a replica would miss outdated writes (R46)."""
+        bypass = DroppedEvictions(members=[NAME], had={}, until_us=1)
+        for forgotten in b"few keys", b"more keys":
+            commit = self.commits.of()
+            state = replace(commit.state, bypass=bypass, forgotten=forgotten)
+            self.finish(replace(commit, state=state))
+        self.restart()
+        self.assertEqual(self.stored, state)
 
     # Stages.
 
