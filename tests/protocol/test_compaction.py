@@ -254,6 +254,37 @@ class ReportTests(DeleteCase):
             proxy.replica.durable.clock,
         )
 
+    @slow
+    def test_h17_nor_from_an_equal_digest_without_the_dropped_write(self) -> None:
+        """A deleted key stays deleted, although a former proxy lacks its own write."""
+        simulation = Simulation(nodes=4, k=2)
+        cluster, names = simulation.cluster, simulation.names
+        first, proxy = cluster.nodes[names[0]], cluster.nodes[names[3]]
+        simulation.injector.partition(0b1000)
+        cluster.client().put(proxy.me, "k", "older")
+        cluster.advance(4)
+        client = cluster.client()
+        client.put(first.me, "k", "newer")
+        client.delete(first.me, "k")
+        cluster.advance(4)  # All but the proxy report the delete.
+
+        # The proxy hands its write to the two others, and drops it.
+        simulation.injector.heal()
+        simulation.injector.partition(0b0001)
+        cluster.advance(cluster.settings.demotion_s + 10)
+
+        # It becomes a replica beside the first node, and neither has that write.
+        simulation.injector.heal()
+        simulation.injector.partition(0b1001)
+        cluster.advance(15)
+        ours, theirs = (n.replication.messenger.header() for n in (first, proxy))
+        self.assertEqual(ours.digest, theirs.digest)
+        self.assertFalse(theirs.whole)
+
+        simulation.injector.heal()
+        cluster.advance(5)
+        self.assertEqual([client.get(name, "k") for name in names], [None] * 4)
+
 
 class SealTests(DeleteCase):
     """H18: a seal is a write, and overwrites what it comes after."""

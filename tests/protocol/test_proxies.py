@@ -5,10 +5,8 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.replica_case import ReplicaCase
-from tests.protocol.names import A, B
-from twisted_kvs.core.causality import Actor
+from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.simulation.simulation import Simulation
-from twisted_kvs.simulation.world.cluster import SimulatedCluster
 
 
 class ProxyTests(ReplicaCase):
@@ -56,25 +54,44 @@ class ProxyTests(ReplicaCase):
         self.assertEqual(len(simulation.oracle.writes), 3)
 
 
-class DroppedWriteTests(SynchronousTestCase):
+class DroppedWriteTests(ClusterCase):
     """Writes that a proxy has dropped, and that the replicas have lost since."""
 
     def test_a_replica_does_not_wait_for_them_forever(self) -> None:
-        """With K=1 it would mark its answers as stale for good."""
-        cluster = SimulatedCluster(1, k=1)
-        cluster.start([A, B])
-        cluster.advance(3)
-        standing, wanted = (
-            cluster.nodes[A].replication.standing,
-            {Actor(f"{B}#{1:016x}"): 2},
-        )
-        standing.begin_catch_up()
-        standing._must_cover[B] = wanted
-        cluster.advance(3)
-        self.assertFalse(standing.serves)
-        standing.heard_dropped(B, wanted)
-        cluster.advance(3)
-        self.assertTrue(standing.serves)
+        """With K=1 it would mark its answers as stale, although no node has more."""
+        injector = self.start(3, k=1).injector
+        proxy = self.node(2)
+        injector.cut_off(2)
+        self.client().put(proxy.me, "k", "v")
+
+        # The replica restarts empty.  It hears of the write, but gets no delta.
+        injector.kill(0, keep_disk=False)
+        injector.start(0)
+        replication = self.node(0).replication
+        held = self.patch(replication.delta_receiver, "may_take", lambda *_: False)
+        injector.heal()
+        injector.cut_off(1)
+        self.cluster.advance(2)
+        self.assertTrue(proxy.replica.durable.vv)
+        heard = replication.replica_set.of(proxy.me).vv
+        self.assertEqual(heard, proxy.replica.durable.vv)
+
+        # A stand-in takes the write, the proxy drops it, and the stand-in loses it.
+        injector.heal()
+        injector.cut_off(0)
+        self.cluster.advance(self.cluster.settings.demotion_s + 10)
+        self.assertEqual(proxy.replica.durable.dropped, heard)
+        injector.kill(1, keep_disk=False)
+        self.assertFalse(replication.standing.serves)
+
+        # With equal digests, the proxy would not send the vector of dropped writes.
+        self.client().put(self.names[0], "other", "v")
+        held.restore()
+        injector.heal()
+        self.cluster.advance(5)
+        reader = self.client()
+        self.assertIsNone(reader.get(self.names[0], "k"))
+        self.assertFalse(reader.stale)
 
 
 class StandInTests(SynchronousTestCase):

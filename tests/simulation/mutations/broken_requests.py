@@ -133,6 +133,14 @@ MUTATIONS = (
     ),
     Mutation(
         "R15",
+        "a node that catches up waits for writes that a peer has dropped",
+        "self.standing.heard_dropped(peer, vectors.dropped)",
+        "pass",
+        "tests.protocol.test_proxies.DroppedWriteTests."
+        "test_a_replica_does_not_wait_for_them_forever",
+    ),
+    Mutation(
+        "R15",
         "provisional answers are not flagged",
         _SERVING,
         "result",

@@ -349,9 +349,14 @@ MUTATIONS = (
         "if self.keeps(vectors.vv):",
         "tests.protocol.test_compaction.ReportTests."
         "test_h17_nor_from_who_has_dropped_what_is_not_here",
-        also=(
-            ("if theirs.whole and replica_set.keeps(vv):", "if replica_set.keeps(vv):"),
-        ),
+    ),
+    Mutation(
+        "R12",
+        "equal digests are a report although their node lacks writes that it dropped",
+        "if theirs.whole and replica_set.keeps(vv):",
+        "if replica_set.keeps(vv):",
+        "tests.protocol.test_compaction.ReportTests."
+        "test_h17_nor_from_an_equal_digest_without_the_dropped_write",
     ),
     Mutation(
         "R12",
