@@ -49,12 +49,20 @@ class SessionTests(RedisCase):
             self.assertEqual(line.ask(*question.split(), limit_s=3), expected, question)
 
     def test_pools(self) -> None:
-        """What one connection to a proxy has written, another one reads."""
-        one, other = self.connect(3), self.connect(3)
-        self.cluster.advance(10)
-        for turn in range(40):
-            one.ask("SET", "k", turn)
-            self.assertEqual(other.ask("GET", "k"), str(turn).encode())
+        """
+        What one connection has written, another one reads, also with ``READONLY`` at a
+        replica that lacks the write.
+        """
+        writer, reader = self.connect(2), self.connect(2)
+        writer.ask("SET", "k", "old")
+        reader.ask("READONLY")
+        self.assertEqual(reader.ask("GET", "k"), b"old")
+        self.patch(self.node(0).replication.pushes, "_send_next", lambda *_: None)
+        writer.ask("SET", "k", "new")
+        self.assertNotEqual(
+            self.node(2).replica.durable.vv, self.node(0).replica.durable.vv
+        )
+        self.assertEqual(reader.ask("GET", "k"), b"new")
 
     def test_a_token(self) -> None:
         """A client can take its session to a connection that was open before."""
