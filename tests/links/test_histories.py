@@ -27,12 +27,13 @@ class WrittenTests(HistoryCase):
             f"""
             delay seconds=0.05;
             write end={end} key=a kind=list;
-            wait seconds={during_the_copy_s};
+            await_copy end={end} elements={elements};
             delete end={end} key=a;
+            assert_copying end={end};
             wait seconds=2
             """
             for end in ("shop", "office")
-            for during_the_copy_s in (0.1, 0.15, 0.2)
+            for elements in (3, 6)
         ]
         self.play("; ".join(rounds))
 

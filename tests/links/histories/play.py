@@ -12,6 +12,7 @@ from twisted.trial.unittest import FailTest
 
 from tests.links.chain import RULES, Chain, Cluster
 from twisted_kvs.core.errors import ConditionFailed
+from twisted_kvs.core.keys.link_rules import PARTS
 from twisted_kvs.core.settings import PageSize, Settings
 from twisted_kvs.links.calls.base import Call
 from twisted_kvs.links.calls.reports import Choice, Report
@@ -136,6 +137,22 @@ class Play:
         if after_ms:
             flow.expiring.add(key.encode())
         self._run(end, ("PEXPIRE", flow.prefixes[0] + key, after_ms))
+
+    def await_copy(self, end: str, elements: int) -> None:
+        """Wait until the target has so many elements of a list that is being copied."""
+        for _ in range(500):
+            if self._copied_elements(end) >= elements:
+                return
+            self.chain.advance(0.01)
+        raise AssertionError(f"no copy has reached {elements} elements")
+
+    def assert_copying(self, end: str) -> None:
+        """Check that the target has some of the parts of a list, but not the last."""
+        assert 0 < self._copied_elements(end) < ITEMS, "no copy is under way"
+
+    def _copied_elements(self, end: str) -> int:
+        target = self._flows[end].target
+        return sum(target("LLEN", key) for key in target("KEYS", f"{PARTS}*"))
 
     def push(self, end: str, elements: int, how: str = "new") -> None:
         """Push ``new`` elements, or ones that are all the ``same``."""
