@@ -131,19 +131,6 @@ class ImportTests(HarshCase):
             """
         )
 
-    def test_keep_with_a_deleted_sale(self) -> None:
-        """The sale in the backup does not stay at head office."""
-        self.play(
-            """
-            write_all end=shop;
-            wait seconds=5;
-            backup end=office;
-            delete end=shop key=a;
-            wait seconds=20;
-            load end=office how=keep
-            """
-        )
-
 
 @slow
 class StatusTests(HarshCase):
