@@ -150,13 +150,12 @@ def find_pythons() -> dict[str, str]:
     return dict(sorted(found.items()))
 
 
-def find_process_tests(*, timed: bool) -> list[str]:
-    """Find the modules of tests/process that assert a time, or the others."""
-    return [
-        f"tests.process.{path.stem}"
-        for path in sorted(Path("tests/process").glob("test_*.py"))
-        if timed == bool(re.search("_in_time|limit_s|STOP_S", path.read_text("utf-8")))
-    ]
+def find_process_tests(session: nox.Session, *, timed: bool) -> list[str]:
+    """Find the modules of tests/process that are marked as timed, or the others."""
+    # The Python of nox may lack the packages that these modules import.
+    script = f"import tests.selection as s; print(*s.find_process_modules({timed=}))"
+    printed = session.run(PYTHON, "-c", script, silent=True, stderr=None)
+    return str(printed).split()
 
 
 def leave_out(
@@ -300,14 +299,15 @@ def gate_process(session: nox.Session) -> None:
 @with_tools
 def process(session: nox.Session) -> None:
     """Run the tests with real processes that assert no time, except the gate's."""
-    names = leave_out(session, find_process_tests(timed=False), GATE + WITHOUT_NODES)
+    modules = find_process_tests(session, timed=False)
+    names = leave_out(session, modules, GATE + WITHOUT_NODES)
     run_tests(session, "env", "KVS_PROCESS_TESTS=1", PYTHON, *TWO_AT_ONCE, *names)
 
 
 @with_tools
 def timed(session: nox.Session) -> None:
     """Run the tests with real processes that assert a time, one after the other."""
-    names = find_process_tests(timed=True)
+    names = find_process_tests(session, timed=True)
     run_tests(session, "env", "KVS_PROCESS_TESTS=1", TIMED, PYTHON, *TRIAL, *names)
 
 

@@ -5,6 +5,10 @@ Which tests ``trial tests`` runs: the quick ones, unless ``TEST_SET`` says other
 kinds.  ``TEST_SET=libraries`` runs those that matter for other releases of libraries.
 Tests that are turned off, such as those with real processes, are only counted.
 Any other name, such as ``tests.core`` or that of one test, runs all that it names.
+
+A module of ``tests/process`` that holds real nodes to a time has the mark
+``marked_timed = True``.  The part ``timed`` of ``.ci/run`` runs these modules with the
+limits turned on, and the part ``process`` runs the others.
 """
 
 from __future__ import annotations
@@ -13,6 +17,8 @@ import os
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator
+from importlib import import_module
+from pathlib import Path
 from types import ModuleType
 from typing import TypeVar
 from unittest import TestCase, TestSuite
@@ -45,6 +51,13 @@ def slow(test: Marked) -> Marked:
     """Mark a test, or a class and its subclasses, as too costly for the README."""
     test.marked_slow = True  # type: ignore[attr-defined] # as trial's own marks
     return test
+
+
+def find_process_modules(*, timed: bool) -> list[str]:
+    """Name the test modules of ``tests/process`` with the mark, or those without."""
+    paths = sorted(Path(__file__).with_name("process").glob("test_*.py"))
+    modules = (import_module(f"tests.process.{path.stem}") for path in paths)
+    return [m.__name__ for m in modules if getattr(m, "marked_timed", False) == timed]
 
 
 def _flatten(suite: TestSuite) -> Iterator[TestCase]:

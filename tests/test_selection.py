@@ -2,12 +2,28 @@
 
 from __future__ import annotations
 
+import ast
+from pathlib import Path
 from unittest import TestSuite
 
 from twisted.trial.runner import TestLoader
 from twisted.trial.unittest import SynchronousTestCase
 
-from .selection import select, slow
+from .selection import find_process_modules, select, slow
+
+TIME_LIMITS = {"assert_in_time", "limit_s", "STOP_S", "TIMED"}
+"""These hold a test to a time only with ``KVS_TIMED_TESTS``."""
+HARNESS = {"asking", "demo", "harness"}
+"""These modules use the limits to wait for nodes, in all tests alike."""
+
+
+def uses_time_limit(source: str) -> bool:
+    """Whether a module imports one of ``TIME_LIMITS``, or uses it as an attribute."""
+    return any(
+        (isinstance(node, ast.alias) and node.name in TIME_LIMITS)
+        or (isinstance(node, ast.Attribute) and node.attr in TIME_LIMITS)
+        for node in ast.walk(ast.parse(source))
+    )
 
 
 def load_samples() -> TestSuite:
@@ -67,3 +83,16 @@ class SelectionTests(SynchronousTestCase):
         """A folder or module that is named keeps its slow tests."""
         for name in "tests.simulation", "tests.simulation.mutations.test_mutations":
             self.assertNotEqual(select(TestLoader().loadByName(name), "slow"), [])
+
+
+class TimedTests(SynchronousTestCase):
+    """The part ``process`` checks no time, so such a test must run in ``timed``."""
+
+    def test_each_module_with_a_time_limit_is_marked(self) -> None:
+        """No other shared module may hide a limit from this check."""
+        found = [
+            f"tests.process.{path.stem}"
+            for path in sorted(Path(__file__).with_name("process").glob("*.py"))
+            if path.stem not in HARNESS and uses_time_limit(path.read_text("utf-8"))
+        ]
+        self.assertEqual(found, find_process_modules(timed=True))

@@ -22,6 +22,8 @@ from .asking import Answer, ask, get, put, replicas, send_form, status, update_v
 from .bad_peer import BEHAVIOURS, BadPeer
 from .harness import ProcessCase, free_names, start_all, wait_serving, wait_until
 
+marked_timed = True
+
 PEER_PATH = peer_path(PROTOCOL_VERSION)
 OURS = "the secret of this cluster"
 

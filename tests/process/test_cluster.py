@@ -16,6 +16,8 @@ from .asking import (
 )
 from .harness import ProcessCase, free_names, patiently, start_all, wait_until
 
+marked_timed = True
+
 
 class RequestsTests(ProcessCase):
     """Nothing fails."""

@@ -16,6 +16,8 @@ from .commands import CommandCase
 from .demo import PORTS, DemoProcess, free_port
 from .harness import MIB, STOP_S, is_free, wait_until
 
+marked_timed = True
+
 
 class DemoTests(CommandCase):
     """A demo whose nodes use TLS."""

@@ -39,6 +39,8 @@ from .harness import (
 from .machines import RealMachinesCase, children, own_port, redis_port, wait_ready
 from .pids import end, is_gone
 
+marked_timed = True
+
 KEYS = [next(k for n in count() if x.has(k := f"key{n}")) for x in SlotRange.all_of(2)]
 """One of each group."""
 AS_A_JOB = (

@@ -9,6 +9,8 @@ import time
 from . import harness
 from .asking import get, put, status
 
+marked_timed = True
+
 LOCKED_S = 8.0
 
 

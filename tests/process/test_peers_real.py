@@ -25,6 +25,8 @@ from twisted_kvs.core.messages.peer import PartAnswer, Push
 from twisted_kvs.peers.envelope import PEER_HEADER, Signer, peer_path
 from twisted_kvs.web.port.connection import LINGER_IDLE_S
 
+marked_timed = True
+
 PEER_PATH = peer_path(PROTOCOL_VERSION)
 
 

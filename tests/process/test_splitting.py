@@ -27,6 +27,8 @@ from .machines import own_port
 from .released import ReleasedCase
 from .sessions import COUNTER, HASH, CheckingSession, running
 
+marked_timed = True
+
 OLD = {f"old/{number}": number for number in range(500)}
 MANY_KEYS = 100_000
 """Their split lasts long enough to be interrupted."""

@@ -35,6 +35,8 @@ from .harness import (
 )
 from .pids import end, is_gone
 
+marked_timed = True
+
 DEFAULT_NAME = "127.0.0.1:8080"
 REFUSED_S = 60.0
 """Two dozen nodes start at the same time, while other tests run."""

@@ -28,6 +28,8 @@ from .harness import (
     wait_until,
 )
 
+marked_timed = True
+
 WITHOUT_NODE = (
     "import sys; sys.modules['klein'] = sys.modules['twisted_kvs.node'] = None;"
 )
