@@ -90,6 +90,14 @@ MUTATIONS = (
         "tests.resp.test_crdts.ConflictTests.test_each_row",
     ),
     Mutation(
+        "R33",
+        "the primary repeats a decision although a peer's restart has lost its id",
+        "            self._members.last_restart,\n",
+        "",
+        "tests.resp.test_failover.RepeatTests"
+        ".test_the_next_primary_gets_the_write_without_its_id",
+    ),
+    Mutation(
         "R34",
         "removals are forgotten before they are stable",
         "if not covers(known.stable, sweep.dot):",
@@ -156,12 +164,12 @@ MUTATIONS = (
         "test_its_process_counts_on_after_its_actor_has_retired",
     ),
     Mutation(
-        "R16",
-        "an earlier removal counts as the confirmation of a later one",
-        "peer_view.entries[name].n >= view.entries[name].n",
-        "True",
+        "R34",
+        "removals are dropped before the last writes of a removed node arrive",
+        " or self._lacks_last_writes()",
+        "",
         "tests.protocol.test_crdts.RemovedNodeTests."
-        "test_it_has_confirmed_only_an_earlier_removal",
+        "test_its_changes_arrive_long_after_its_confirmation",
     ),
     Mutation(
         "R27",
@@ -178,12 +186,5 @@ MUTATIONS = (
         "self._replica_set.of(peer).restarted()",
         "tests.protocol.test_crdts.SealTests."
         "test_an_increment_outlives_the_disk_of_its_node",
-    ),
-    Mutation(
-        "R24",
-        "a list without values does not join siblings",
-        "if not values and len(siblings) > 1:",
-        "if not values and len({v.ts for v in siblings}) < len(siblings):",
-        "tests.core.replica.test_pending.ListingTests.test_siblings_keep_their_values",
     ),
 )

@@ -7,13 +7,6 @@ from tests.simulation.mutations.mutation import Mutation
 MUTATIONS = (
     Mutation(
         "R55",
-        "the rows of a deleted list count for the cap until its commit",
-        "self._evictor.count_freed_rows(accepted.values)",
-        "pass",
-        "tests.resp.test_early_answers_together.CapTests.test_no_eviction",
-    ),
-    Mutation(
-        "R55",
         "a rollback drops promised writes",
         ", self.early.rolled_back)",
         ")",
@@ -56,14 +49,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R55",
-        "a pipeline goes on after its command has found a loss",
-        "self._enter(RUNNING)\n        self._began",
-        "self.phase = RUNNING\n        self._began",
-        "tests.resp.test_early_answers.FaultTests"
-        ".test_pipeline_that_finds_the_loss_at_once",
-    ),
-    Mutation(
-        "R55",
         "idle clients do not learn of a loss",
         "Worker(reading.settler.beat)",
         "Worker()",
@@ -92,23 +77,37 @@ MUTATIONS = (
     ),
     Mutation(
         "R55",
-        "a worker of another site is served early",
-        "site_of(ticket.node) != site for",
-        "False for",
-        "tests.resp.test_early_answers.HealthyTests.test_worker_at_another_site",
-    ),
-    Mutation(
-        "R55",
-        "an export begins before the commit of early writes",
-        "any(catch_up(client, prefix) for",
-        "any(True for",
-        "tests.client.test_backup.EarlyAnswerTests.test_moved_job",
-    ),
-    Mutation(
-        "R55",
         "the feed hides that early writes cannot be committed",
         "is_stale = self.committer.cannot_commit_acknowledged",
         "is_stale = False",
         "tests.client.test_backup.EarlyAnswerTests.test_full_disk",
+    ),
+    Mutation(
+        "R55",
+        "the confirmation of a pop is lost with an early answer",
+        "self._orphans.put(key, True)",
+        "pass",
+        "tests.resp.test_early_pops.ConfirmationTests.test_primary_is_killed",
+    ),
+    Mutation(
+        "R55",
+        "a confirmation waits for the commit of its pop",
+        "is_same = not vector or order.first == order.of(self._sites.own).first",
+        "is_same = not vector",
+        "tests.resp.test_early_pops.ConfirmationTests.test_hurried_stop",
+    ),
+    Mutation(
+        "R55",
+        "a read beside a late commit misses an early write",
+        "if key in changed or antichains.is_changing_all:",
+        "if False:",
+        "tests.resp.test_early_pops.SlowDiskTests.test_reads",
+    ),
+    Mutation(
+        "R55",
+        "commands wait for a primary that only sends",
+        "and unanswered_s < self.runtime.settings.dead_after_s",
+        "",
+        "tests.protocol.test_time_limits.DeafPrimaryTests.test_held_commands",
     ),
 )

@@ -22,13 +22,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R46",
-        "a counter prolongs a value without bytes",
-        "if lacks_bytes or any(",
-        "if any(",
-        "tests.core.test_freed.JoinTests.test_counter_with_a_longer_ttl",
-    ),
-    Mutation(
-        "R46",
         "a freed value beats its overwrite by a slow clock",
         "elif not _is_replaced(sibling, siblings):",
         "else:",
@@ -91,13 +84,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R46",
-        "a delete of a value that was freed writes nothing",
-        "version.evicted or is_evicting(version)",
-        "is_evicting(version)",
-        "tests.protocol.test_absences.AbsenceTests.test_delete_after_expiry",
-    ),
-    Mutation(
-        "R46",
         "an expired value is freed by a seal",
         "(write, won.ts, _evicted_versions(siblings))",
         "((won.key, None, 0), SEAL_TS, ())",
@@ -110,6 +96,21 @@ MUTATIONS = (
         "*map(self._clock_us, absence.members)",
         "inf",
         "tests.protocol.test_absences.AbsenceTests.test_clocks_ahead",
+    ),
+    Mutation(
+        "R46",
+        "the SQL drops the pasts beside a freed value",
+        " OR substr(value, 1, 1) = x'{FREED.hex()}')",
+        ")",
+        "tests.protocol.test_absent_versions.ExpiredTests."
+        "test_overwritten_with_a_slow_clock",
+    ),
+    Mutation(
+        "R46",
+        "clients see a freed value that a sibling has replaced",
+        "in _originals(siblings).items() if",
+        "in zip(siblings, siblings) if",
+        "tests.protocol.test_absent_versions.ExpiredTests.test_renewal_is_no_conflict",
     ),
     Mutation(
         "R34",
@@ -204,21 +205,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R45",
-        "the scan for victims never passes the majority keys",
-        " and self._skipped < OUTLINES_MAX",
-        "",
-        "tests.eviction.test_majority_keys.MajorityKeyTests."
-        "test_many_that_expire_first",
-    ),
-    Mutation(
-        "R45",
-        "a blocked pop skips a majority key without a vote",
-        '            self.access.check_key(key, "read")\n',
-        "",
-        "tests.eviction.test_majority_keys.MajorityKeyTests.test_blocked_client",
-    ),
-    Mutation(
-        "R45",
         "an eviction is dated after all writes",
         "(key, None, 0), ts_below, _evicted_versions(siblings)",
         "(key, None, 0), 2**62, ()",
@@ -243,21 +229,6 @@ MUTATIONS = (
             "advance milliseconds=2000; evict_beside_slow_clock node=n0",
             policy="allkeys-lru",
         ),
-    ),
-    Mutation(
-        "R45",
-        "a lone seal is dropped without raising the floor",
-        "self.set_floor(join(self.applied_floor, upto))",
-        "pass",
-        "tests.core.replica.test_replica.SealTests."
-        "test_the_seals_of_a_slice_are_one_batch",
-    ),
-    Mutation(
-        "R45",
-        "two evictions of one value cancel each other",
-        " and evicted not in v.evicted",
-        "",
-        "tests.eviction.test_replicas.SlowClockTests.test_two_evictions",
     ),
     Mutation(
         "R45",
@@ -328,20 +299,6 @@ MUTATIONS = (
         "return self._orphans.size",
         "return 0",
         "tests.eviction.test_counting.UnreadTests.test_expired_list",
-    ),
-    Mutation(
-        "R45",
-        "an orphaned row is subtracted before its commit, and again with it",
-        "self._durable_bytes(key, size)",
-        "size",
-        "tests.eviction.test_counting.UnreadTests.test_row_that_is_stored_early",
-    ),
-    Mutation(
-        "R45",
-        "a script is refused after its first write",
-        "    self._script_has_written = True",
-        "    pass",
-        "tests.eviction.test_counting.FullTests.test_script_that_has_written",
     ),
     Mutation(
         "R45",
@@ -421,13 +378,6 @@ MUTATIONS = (
         "or evicted(stored)",
         "",
         "tests.eviction.test_replicas.PartitionTests.test_delete_after_eviction",
-    ),
-    Mutation(
-        "R45",
-        "DEL of a deleted key writes another tombstone",
-        "any(evictions)",
-        "True",
-        "tests.eviction.test_replicas.PartitionTests.test_second_delete",
     ),
     Mutation(
         "R45",

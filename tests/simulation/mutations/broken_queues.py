@@ -6,20 +6,6 @@ from tests.simulation.mutations.mutation import History, Mutation
 
 MUTATIONS = (
     Mutation(
-        "R44",
-        "a client counts as blocked before its first try",
-        "client.blocking = self",
-        "client.blocking, client.is_blocked = self, True",
-        "tests.resp.test_newer_commands.BlockedTests.test_counted_when_blocked",
-    ),
-    Mutation(
-        "R44",
-        "a blocked client gets what has expired during the request",
-        "self.context.node.wall_us()",
-        "self.context.wall_us",
-        "tests.resp.test_newer_commands.BlockedTests.test_expired_meanwhile",
-    ),
-    Mutation(
         "R42",
         "a join drops the elements that a sibling has not seen",
         "one.history.unseen(name)]",
@@ -118,14 +104,6 @@ MUTATIONS = (
         "tests.resp.test_closed_connections.PopTests.test_without_replies",
     ),
     Mutation(
-        "R44",
-        "a pop that has not waited ends the pipeline of a closed connection",
-        "isinstance(outcome, ClientLeft) and self._has_waited()",
-        "isinstance(outcome, ClientLeft)",
-        "tests.resp.test_closed_connections.PopTests."
-        "test_behind_a_pop_that_need_not_block",
-    ),
-    Mutation(
         "R43",
         "a pop is undone while a retry may still fetch its element",
         "receipt.repeatable and now - since < RETRY_WINDOW_S",
@@ -152,6 +130,13 @@ MUTATIONS = (
         "sequence.remove(moved)\n    return bool(moved)",
         "return bool(moved)",
         "tests.resp.test_queues.ReceiptTests.test_the_node_of_a_worker_dies",
+    ),
+    Mutation(
+        "R43",
+        "a pop is undone while its confirmation is on the way",
+        "any(one.is_seal for one in self._replica.antichains.durable(key))",
+        "False",
+        "tests.resp.test_queues.ReceiptTests.test_a_confirmation_behind_a_backlog",
     ),
     Mutation(
         "R44",

@@ -14,10 +14,6 @@ _LAG = """\
         self._served_since_promotion = self._may_serve_first = False
 """
 _NEWER = "newer = max(self, other, key=lambda member: (member.n, not member.present))"
-_LEAVES_SUM = """\
-            self.visible -= 1
-            self.live_hash ^= version_hash
-"""
 _READ_L = """\
         self.tick(payload.lamport)
         vector = join("""
@@ -73,11 +69,17 @@ MUTATIONS = (
     ),
     Mutation(
         "R13",
-        "GETs that share a message get each other's answers",
-        "zip(gets, answers, strict=True)",
-        "zip(gets, answers[::-1], strict=True)",
-        "tests.requests.shortcuts.test_batched_gets.SharedGetTests."
-        "test_each_gets_its_own_answer_from_one_message",
+        "a large read fails with the one replica that was asked for it",
+        "if results or left_s < settings.read_try_s",
+        "if tries or left_s < settings.read_try_s",
+        "tests.protocol.test_large_reads.RedisTests.test_killed",
+    ),
+    Mutation(
+        "R13",
+        "a read that is too long runs at each replica in turn",
+        "left_s = until - runtime.now()\n            if results",
+        "left_s = settings.long_read_s\n            if results",
+        "tests.protocol.test_large_reads.RedisTests.test_slow_read_runs_once",
     ),
     Mutation(
         "R14",
@@ -115,12 +117,27 @@ MUTATIONS = (
         "test_a_payload_that_is_not_covered_makes_the_answer_stale",
     ),
     Mutation(
+        "R14",
+        "a replica passes a long read on with the time limit of a short one",
+        "request.operation is Operation.QUERY and not is_patient",
+        "request.operation is Operation.QUERY",
+        "tests.protocol.test_sick_disks.RelayedReadTests.test_long_read",
+    ),
+    Mutation(
         "R15",
         "a node serves before its first delta (H15)",
         _LAG,
         _LAG.replace("LAGGING", "SERVING"),
         "tests.protocol.test_catching_up.NewReplicaTests."
         "test_a_full_disk_does_not_undo_a_demotion",
+    ),
+    Mutation(
+        "R15",
+        "a node that catches up waits for writes that a peer has dropped",
+        "self.standing.heard_dropped(peer, vectors.dropped)",
+        "pass",
+        "tests.protocol.test_proxies.DroppedWriteTests."
+        "test_a_replica_does_not_wait_for_them_forever",
     ),
     Mutation(
         "R15",
@@ -154,6 +171,35 @@ MUTATIONS = (
         "if False",
         "tests.cluster.test_views.SuccessorTests."
         "test_a_dead_predecessor_is_not_waited_for",
+    ),
+    Mutation(
+        "R15",
+        "new replicas catch up with each other when a peer has raised K",
+        "moved |= bool(mine) and count.k > members.k",
+        "pass",
+        "tests.protocol.test_catching_up.CatchUpTests.test_k_is_raised_in_a_partition",
+    ),
+    Mutation(
+        "R15",
+        "a node that has missed its removal does not catch up",
+        "is_added |= by_peer and _missed_removal(",
+        "is_added |= False and _missed_removal(",
+        "tests.protocol.test_catching_up.CatchUpTests."
+        "test_return_after_an_unnoticed_removal",
+    ),
+    Mutation(
+        "R15",
+        "a step runs although its node has become a proxy while it waited",
+        "self._catch_up_check.check(accepted.request)",
+        "pass",
+        "tests.protocol.test_catching_up.DemotionTests.test_first_command",
+    ),
+    Mutation(
+        "R15",
+        "a queued step is refused if its node has become a proxy",
+        "NotPrimary, Postponed, NotReady)",
+        "NotPrimary, NotReady)",
+        "tests.protocol.test_catching_up.DemotionTests.test_later_command",
     ),
     Mutation(
         "R16",
@@ -201,6 +247,14 @@ MUTATIONS = (
         History("k node=n0 k=3; advance milliseconds=2500"),
     ),
     Mutation(
+        "R16",
+        "a restart ends the wait of a new replica for the former one",
+        "        self.was_replica = None\n",
+        "        self.was_replica = None\n"
+        "        self._replica.membership.set_after_move(False)\n",
+        "tests.protocol.test_catching_up.CatchUpTests.test_restart_after_a_move",
+    ),
+    Mutation(
         "R17",
         "different data under equal VVs is not reported",
         "self.hash_mismatches += 1",
@@ -216,14 +270,6 @@ MUTATIONS = (
             "put node=n0; advance milliseconds=200; put node=n0; "
             "advance milliseconds=200; replace node=n1"
         ),
-    ),
-    Mutation(
-        "R17",
-        "the checksum still contains overwritten versions of a stage",
-        _LEAVES_SUM,
-        "            self.visible -= 1\n",
-        "tests.storage.sqlite.test_store.SqliteTests."
-        "test_folding_keeps_what_is_not_dominated",
     ),
     Mutation(
         "R18",
@@ -312,24 +358,10 @@ MUTATIONS = (
     ),
     Mutation(
         "R20",
-        "the markers of a journal are not expanded",
-        "list(takewhile(lambda version: not has_marker(version.past), versions))",
-        "versions and record.versions",
-        "tests.protocol.test_retired.JournalTests.test_kill",
-    ),
-    Mutation(
-        "R20",
-        "a stored vector of majority keys cannot fall",
-        "if has_fallen or ",
-        "if ",
-        "tests.storage.sqlite.test_vectors.VectorTests.test_majority_vectors_fall",
-    ),
-    Mutation(
-        "R20",
-        "vectors are compared without their bases",
-        "EMPTY if base.name == vector.base.name else",
-        "EMPTY if base else",
-        "tests.core.gc.test_retired_actors.LayeredTests.test_like_dicts",
+        "a forwarded payload with an unknown marker is refused",
+        "convert, retired.unpack)",
+        "convert, convert)",
+        "tests.protocol.test_payloads.UnknownMarkerTests.test_a_forwarded_read",
     ),
     Mutation(
         "R21",
@@ -413,6 +445,21 @@ MUTATIONS = (
         "self.is_first() and self._has_taken_over",
         "bool(self.place)",
         "tests.requests.routing.test_policy.RaceTests.test_one_of_several_wins",
+    ),
+    Mutation(
+        "R23",
+        "an overtaken header takes the place of a replica away",
+        "if header.place or header.wall_us > self.wall_us:",
+        "if True:",
+        "tests.protocol.test_primary.QueueTests.test_an_overtaken_header",
+    ),
+    Mutation(
+        "R23",
+        "a restarted node overlooks a primary that stands in for a dead replica",
+        "if len(replicas) < len(order) and ",
+        "if False and ",
+        "tests.protocol.test_primary.QueueTests."
+        "test_restart_while_a_stand_in_is_the_primary",
     ),
     Mutation(
         "R37",

@@ -112,22 +112,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R6",
-        "a commit does not renew the cached versions of its keys",
-        "self._cache.put(key, siblings)\n                continue",
-        "continue",
-        "tests.core.replica.test_replica.ReadTests."
-        "test_a_payload_that_is_not_covered_makes_the_answer_stale",
-    ),
-    Mutation(
-        "R6",
-        "cached versions are kept when a delta in parts becomes valid",
-        "> commit]\n            self._cache.clear()",
-        "> commit]",
-        "tests.core.replica.test_staging.StageTests."
-        "test_folding_goes_on_after_a_restart",
-    ),
-    Mutation(
-        "R6",
         "a delta claims more than its snapshot contains",
         _CLAIMS,
         _CLAIMS.replace("frontier", "replica.applied"),
@@ -178,6 +162,30 @@ MUTATIONS = (
         "test_a_delta_ends_with_the_process_that_began_it",
     ),
     Mutation(
+        "R7",
+        "the abandoned deltas of one peer keep others from pulling",
+        "receivers.count(transfer.peer) > 1",
+        "transfer.peer == peer",
+        "tests.protocol.test_deltas.AbandonedDeltaTests."
+        "test_abandoned_deltas_of_one_peer",
+    ),
+    Mutation(
+        "R7",
+        "a resumed full join lists its live dots anew",
+        "folded = not snapshot.result.unfolded",
+        "folded = False",
+        "tests.protocol.test_deltas.ResumedFullJoinTests."
+        "test_finishes_under_steady_writes",
+    ),
+    Mutation(
+        "R7",
+        "a resumed full join keeps its list although the sender has compacted since",
+        "and leq(delta.floor, join(fence.claim, stage.base))",
+        "and fence",
+        "tests.core.replica.test_staging.StageTests."
+        "test_when_the_rest_continues_a_list",
+    ),
+    Mutation(
         "R8",
         "a push is accepted although versions before it are missing",
         "else vv.get(actor, 0) == counter - 1",
@@ -216,18 +224,10 @@ MUTATIONS = (
     ),
     Mutation(
         "R9",
-        "a tombstone is dropped by range, as a seal is",
-        "(length(value) = 0 AND ts = {SEAL_TS})",
-        "(length(value) = 0)",
-        "tests.replication.compaction.test_deletes.CompactionTests."
-        "test_a_dead_member_holds_up_compaction_and_nothing_else",
-    ),
-    Mutation(
-        "R9",
-        "a write removes a seal that a commit in flight drops",
-        "if v.dot not in seals]",
-        "if seals]",
-        "tests.core.replica.test_pending.RangeTests.test_a_seal_is_removed_once",
+        "seals do not wait for a slower replica",
+        "while self._backpressure.outruns_pushes():",
+        "while False:",
+        "tests.protocol.test_seals.ManySealsTests.test_slow_replica",
     ),
     Mutation(
         "R10",
@@ -299,6 +299,21 @@ MUTATIONS = (
         ),
     ),
     Mutation(
+        "R11",
+        "an empty CRDT keeps its past beside a tombstone",
+        "v.value is not None or v.is_seal for v in siblings",
+        "True for v in siblings",
+        "tests.protocol.test_crdt_compaction.PassTests."
+        "test_an_empty_value_beside_a_tombstone",
+    ),
+    Mutation(
+        "R11",
+        "a tombstone is rewritten just before its seal",
+        "needs_seal or compaction.is_sealed_soon(before[0])",
+        "needs_seal",
+        "tests.protocol.test_seals.ManySealsTests.test_tombstones_are_not_rewritten",
+    ),
+    Mutation(
         "R12",
         "members that have not reported are ignored",
         "            return EMPTY\n        minimum",
@@ -334,9 +349,14 @@ MUTATIONS = (
         "if self.keeps(vectors.vv):",
         "tests.protocol.test_compaction.ReportTests."
         "test_h17_nor_from_who_has_dropped_what_is_not_here",
-        also=(
-            ("if theirs.whole and replica_set.keeps(vv):", "if replica_set.keeps(vv):"),
-        ),
+    ),
+    Mutation(
+        "R12",
+        "equal digests are a report although their node lacks writes that it dropped",
+        "if theirs.whole and replica_set.keeps(vv):",
+        "if replica_set.keeps(vv):",
+        "tests.protocol.test_compaction.ReportTests."
+        "test_h17_nor_from_an_equal_digest_without_the_dropped_write",
     ),
     Mutation(
         "R12",

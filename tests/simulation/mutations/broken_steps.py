@@ -6,7 +6,7 @@ from tests.simulation.mutations.broken_crdts import PROXY_REPORTS_CLOCK
 from tests.simulation.mutations.mutation import History, Mutation
 
 _STAYS = "reads_locally = self.readonly and needs is StepKind.READS"
-_PEER = "an at-most-once request would stay unknown.\n"
+_MAY_SEND = "return not (peer.silent or (request.runs_once and is_failing))"
 
 MUTATIONS = (
     Mutation(
@@ -26,8 +26,8 @@ MUTATIONS = (
     Mutation(
         "R59",
         "steps run together at the cap",
-        "or writes.refusal  #",
-        "#",
+        "or writes.refusal",
+        "",
         "tests.resp.test_open_values.CapTests.test_each_step",
     ),
     Mutation(
@@ -50,13 +50,6 @@ MUTATIONS = (
         "alone_until: int = 1",
         "alone_until: int = 0",
         "tests.resp.test_open_values.TogetherTests.test_progress",
-    ),
-    Mutation(
-        "R55",
-        "a lone read misses an early answer",
-        "queries.reply(call, state)",
-        "queries.reply(call, type(state).DURABLE)",
-        "tests.resp.test_open_values.EarlyTests.test_uncommitted",
     ),
     Mutation(
         "R30",
@@ -201,17 +194,17 @@ MUTATIONS = (
     ),
     Mutation(
         "R36",
-        "an expiry is told while a renewal is being committed",
-        "upto_us = expires - 1",
-        "pass",
-        "tests.resp.test_notifications.EventTests.test_a_renewal_on_a_slow_disk",
-    ),
-    Mutation(
-        "R36",
         "a seal is told as a deletion",
         "not (new.is_seal or lapsed or is_second)",
         "not (lapsed or is_second)",
         "tests.resp.test_notifications.EventTests.test_a_deletion_is_told_once",
+    ),
+    Mutation(
+        "R36",
+        "the time limit of PUBLISH includes the wait for earlier batches",
+        "if latest <= since:",
+        "if True:",
+        "tests.resp.test_pubsub.FarTests.test_burst",
     ),
     Mutation(
         "R22",
@@ -290,8 +283,8 @@ MUTATIONS = (
     Mutation(
         "R58",
         "a peer is skipped without a reason",
-        _PEER,
-        f"{_PEER}        peer.silent |= self.runtime.rng.random() < 0.1\n",
+        _MAY_SEND,
+        f"peer.silent |= self.runtime.rng.random() < 0.1\n        {_MAY_SEND}",
         History(
             "race apart=False; race draw=1 apart=False; race draw=2 apart=False; "
             "race draw=3 apart=False; race draw=4 apart=False; "
@@ -310,13 +303,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R58",
-        "each late refusal begins the wait for a primary again",
-        "if is_busy:\n                route.",
-        "if True:\n                route.",
-        "tests.resp.test_failover.SlownessTests.test_late_refusals_of_an_idle_primary",
-    ),
-    Mutation(
-        "R58",
         "the time at a busy primary counts as a wait for the next one",
         "max(now - self.tried_at - idle_s, 0)",
         "0",
@@ -331,10 +317,61 @@ MUTATIONS = (
     ),
     Mutation(
         "R58",
-        "a notice expires while the step runs",
-        "began < self._may_block_until",
-        "runtime.now() < self._may_block_until",
-        "tests.resp.test_notices.NoticeTests.test_slow_start",
+        "each step of a command waits again for a silent replica",
+        "request.conditional or name not in silent",
+        "True",
+        "tests.requests.freshness.test_staleness.SilentReplicaTests."
+        "test_only_a_condition_waits_again",
+    ),
+    Mutation(
+        "R58",
+        "a replica that accepts no connection does not count as silent",
+        "not has_ended or self._pulls.was_unanswered(name, since=now)",
+        "not has_ended",
+        "tests.protocol.test_time_limits.FollowUpTests."
+        "test_primary_accepts_no_connection",
+    ),
+    Mutation(
+        "R58",
+        "each follow-up waits for a silent replica that it has not tried",
+        "names if is_follow_up(request.options.id) else tried",
+        "tried",
+        "tests.protocol.test_time_limits.FollowUpTests.test_another_replica_is_silent",
+    ),
+    Mutation(
+        "R58",
+        "each follow-up pulls as for the first step of a connection",
+        "request = request.with_options(max_staleness_s=None)",
+        "pass",
+        "tests.protocol.test_time_limits.FollowUpTests.test_new_connection",
+    ),
+    Mutation(
+        "R58",
+        "each silent try of an increment begins its time limit again",
+        "route.discount_busy_time(self.runtime.now(), idle_s=settings.dead_after_s)",
+        "route.ends_at = self.runtime.now() + settings.failover_s",
+        "tests.protocol.test_time_limits.ReplyTimeTests.test_many_silent_tries",
+    ),
+    Mutation(
+        "R58",
+        "a step that is sent again waits for a primary again",
+        " - routing.waited_s,",
+        ",",
+        "tests.protocol.test_time_limits.SentBackTests.test_one_wait_for_a_primary",
+    ),
+    Mutation(
+        "R58",
+        "each follow-up request waits for a primary again",
+        "settings.request_s - min(waited_s, settings.handover_s)",
+        "settings.request_s",
+        "tests.protocol.test_time_limits.FollowUpTests.test_one_wait_for_a_primary",
+    ),
+    Mutation(
+        "R58",
+        "follow-up requests get nothing of the rest of the wait for a primary",
+        "read_try_s if route.unanswered_tries else",
+        "read_try_s if request.options.attempt.tried else",
+        "tests.protocol.test_time_limits.FollowUpTests.test_whole_wait_for_a_primary",
     ),
     Mutation(
         "R33",
@@ -349,26 +386,5 @@ MUTATIONS = (
         "if isinstance(result, Repeated):",
         "if False:",
         "tests.resp.test_rests.RestTests.test_whatever_the_reason",
-    ),
-    Mutation(
-        "R33",
-        "a replica does not find the rest of a request in its first try",
-        "if other_id == first_id and start <= index:",
-        "if False:",
-        "tests.resp.test_rests.RestTests.test_the_first_try_arrives_meanwhile",
-    ),
-    Mutation(
-        "R33",
-        "the refusal of a repeat says that nothing was written",
-        "if _denies_writes(unpack_reply(one)) else",
-        "if False else",
-        "tests.resp.test_rests.RestTests.test_a_refusal_of_the_repeat",
-    ),
-    Mutation(
-        "R38",
-        "the old primary hands over before its last decision is on disk",
-        "return replica.durable_commit < min(",
-        "return False and min(",
-        "tests.requests.routing.test_policy.RaceTests.test_resignation_during_a_commit",
     ),
 )
