@@ -126,7 +126,7 @@ RULES = (
         TEST.format("def", "None", "A write holds.\n\n        Always.\n        "),
     ),
     Rule(
-        "a seed loses its case: write the scenario, and a mutation that it catches",
+        "a seed loses its case: write the scenario",
         "tests/",
         r"\b(?:(?:draw\w*|plan)\(|seed=|seed: int = )\d{3}",
         "tests/test_node.py\nrun(draw(904005420))\n",

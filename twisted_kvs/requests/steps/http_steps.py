@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from twisted_kvs.cluster.sites import Sites
-from twisted_kvs.commands.replies import Popped, Reply, unpack_reply
+from twisted_kvs.commands.replies import SENT_BACK, Popped, Reply, unpack_reply
 from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.messages.options import WHOLE_CLUSTER, RequestOptions
 from twisted_kvs.core.messages.requests import StepKind, Write
@@ -22,7 +22,6 @@ from twisted_kvs.core.messages.results import Replied, Result, WriteOutcome
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.requests.queues.confirmations import OnReplySent
 from twisted_kvs.requests.routing.forwarding import Forwarder
-from twisted_kvs.requests.routing.repeats import SENT_BACK
 from twisted_kvs.requests.site_rules import SiteRules
 from twisted_kvs.runtime.environment import Runtime
 
