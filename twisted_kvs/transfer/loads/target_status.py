@@ -5,13 +5,14 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from twisted_kvs.client import Client, KVSError
 from twisted_kvs.client.copying import status_of
 from twisted_kvs.client.errors import BadAnswer
 from twisted_kvs.core.errors import Forbidden, NotFound, Unauthorized
 from twisted_kvs.core.settings import NO_EVICTION
+from twisted_kvs.core.status import BadStatus, CapUsage, Status, parse_status
 
 EVICTION_S, _POLL_S = 5.0, 0.25
 """How long to wait for a node above its cap to begin evicting, and how often to ask."""
@@ -35,18 +36,16 @@ class TargetStatus:
         self._evicted_before: dict[str, int] = {}
         """How many keys each member had evicted; empty without a cap."""
         try:
-            status = status_of(client)
-            if "version_vector" not in status:
-                raise BadAnswer("the answer is not that of a node")
-        except (BadAnswer, Forbidden, NotFound, Unauthorized) as error:
+            status = self._read()
+        except (BadAnswer, BadStatus, Forbidden, NotFound, Unauthorized) as error:
             # Go on without the status: the access token may lack the right, or an HTTP
             # gateway may block operators' paths.
             self._status_error = str(error)
             return
-        data = status.get("data", {})
-        if data.get("bytes_max") or data.get("other_caps"):
+        if status.data.bytes_max or status.data.other_caps:
             self._evicted_before = {
-                name: _evicted(member) for name, member in self._members(status)
+                name: one.data.evicted_keys
+                for name, one in self._members(status).items()
             }
 
     @property
@@ -57,16 +56,14 @@ class TargetStatus:
         """Ask the members what would happen if any one group got ``size`` bytes."""
         if not self._evicted_before:
             return Room(is_exceeded=False, may_evict=self.may_have_cap)
-        status = status_of(self._client)
-        members = dict(self._members(status))
-        nodes = [one for x in members.values() for one in x.get("groups") or [x]]
-        usages = [one["data"] for one in nodes if one.get("role") == "replica"]
-        full = [
-            use for use in usages if 0 < (use["bytes_max"] or 0) < use["bytes"] + size
-        ]
-        will_evict = any(one["policy"] != NO_EVICTION for one in full)
-        is_known = members.keys() >= {*status["alive"]}
-        return Room(any(one["bytes"] for one in full), will_evict or not is_known)
+        status = self._read()
+        members = self._members(status)
+        nodes = [one for x in members.values() for one in x.groups.answered or [x]]
+        usages = [one.data for one in nodes if one.role == "replica"]
+        full = [one for one in usages if _is_above_cap(one, size)]
+        will_evict = any(one.policy != NO_EVICTION for one in full)
+        is_known = members.keys() >= {*status.alive}
+        return Room(any(one.bytes for one in full), will_evict or not is_known)
 
     def evictions(self) -> str:
         """Return a sentence if a cap has evicted keys since the import began."""
@@ -74,36 +71,40 @@ class TargetStatus:
             self._status_error = ""
             self._warn(f"evictions by a cap may go unnoticed: /kvs/status: {error}")
         for _ in range(int(EVICTION_S / _POLL_S) if self._evicted_before else 0):
-            members = self._members(status_of(self._client))
+            usages = {n: x.data for n, x in self._members(self._read()).items()}
             # A lower count means that the member has restarted, and counts from 0.
-            counts = [(_evicted(x), self._evicted_before.get(n, 0)) for n, x in members]
+            counts = [
+                (one.evicted_keys, self._evicted_before.get(name, 0))
+                for name, one in usages.items()
+            ]
             count = sum(now - then if now >= then else now for now, then in counts)
             if count:
                 return (
                     f"the cap has evicted {count} keys during the import; raise "
                     "KVS_DATA_BYTES_MAX, and import again"
                 )
-            if not any(_will_evict(one["data"]) for _, one in members):
+            if not any(
+                _is_above_cap(one) and one.policy != NO_EVICTION
+                for one in usages.values()
+            ):
                 break
             time.sleep(_POLL_S)
         return ""
 
-    def _members(self, status: dict[str, Any]) -> list[tuple[str, dict[str, Any]]]:
+    def _read(self, member: str = "") -> Status:
+        return parse_status(status_of(self._client, member))
+
+    def _members(self, status: Status) -> dict[str, Status]:
         """
         Return the status of each member that answers, with its own eviction count.
         """
-        statuses = {status["name"]: status}
-        for name in status["alive"]:
+        statuses = {status.name: status}
+        for name in status.alive:
             if name not in statuses:
                 with suppress(KVSError):
-                    statuses[name] = status_of(self._client, name)
-        return list(statuses.items())
+                    statuses[name] = self._read(name)
+        return statuses
 
 
-def _evicted(status: dict[str, Any]) -> int:
-    return int(status["data"]["evicted_keys"])
-
-
-def _will_evict(data: dict[str, Any]) -> bool:
-    is_above = 0 < int(data["bytes_max"] or 0) < int(data["bytes"])
-    return is_above and str(data["policy"]) != NO_EVICTION
+def _is_above_cap(data: CapUsage, added: float = 0) -> bool:
+    return 0 < (data.bytes_max or 0) < data.bytes + added
