@@ -25,6 +25,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
+from twisted_kvs.core.causality import VersionVector
+
 from .asker import NEVER, Task, Wait
 from .load import key_name
 from .observing import median
@@ -101,7 +103,7 @@ def _turn(sandbox: Sandbox, view: list[Address], prepared: Path, missed: int) ->
         node.until_serving()
     with others[0].client() as client:
         found = status(client)
-        wanted, floor = _counters(found), _counters(found, "floor")
+        wanted, floor = found.version_vector, found.floor
     with AskerProcess(sandbox, Task(nodes=view, keys=missed + SHARED)) as asker:
         time.sleep(BEFORE_S)
         late.start()
@@ -124,33 +126,27 @@ def _turn(sandbox: Sandbox, view: list[Address], prepared: Path, missed: int) ->
     )
 
 
-def _counters(found: dict[str, object], name: str = "version_vector") -> dict[str, int]:
-    vector = found[name]
-    assert isinstance(vector, dict)
-    return vector
-
-
-def _wait_for(late: Node, wanted: dict[str, int]) -> tuple[float, float]:
+def _wait_for(late: Node, wanted: VersionVector) -> tuple[float, float]:
     """Tell when it had all, and when it had tidied up behind that."""
     with late.client() as client:
 
         def has_all() -> bool | None:
-            vector = _counters(status(client))
+            vector = status(client).version_vector
             return all(vector.get(a, 0) >= n for a, n in wanted.items()) or None
 
         def folded() -> bool | None:
-            return status(client)["unfolded"] == 0 or None
+            return status(client).unfolded == 0 or None
 
         had_at, _ = late.until("missed keys", has_all, within_s=WITHIN_S, every_s=0.01)
         folded_at, _ = late.until("end of folding", folded, within_s=WITHIN_S)
     return had_at, folded_at
 
 
-def _check(late: Node, keys: int, floor: dict[str, int]) -> None:
+def _check(late: Node, keys: int, floor: VersionVector) -> None:
     rng = random.Random(keys)
     numbers = [0, keys - 1, *(rng.randrange(keys) for _ in range(CHECKED))]
     with late.client() as client:
-        reached = _counters(status(client), "floor")
+        reached = status(client).floor
         if any(reached.get(actor, 0) < n for actor, n in floor.items()):
             raise RunFailed(f"{late.address.name} did not take over the floor")
         for number in numbers:

@@ -121,7 +121,7 @@ def _until_at_rest(node: Node, live: int) -> None:
             nonlocal since, known
             files = _files(node)
             found = status(client)
-            if files != known or found["versions"] != live:
+            if files != known or found.versions != live:
                 since, known = time.monotonic(), files
             return time.monotonic() - since > REST_S or None
 

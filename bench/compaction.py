@@ -157,7 +157,7 @@ def _room(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
             most = max(most, replica.rss_bytes())
             if time.monotonic() - replica.started_at > 60:
                 turn_s = max(turn_s, _longest_turn_s(replica))
-            return _compacted(status(client)) >= plan.keys - 1 or None
+            return status(client).compaction.compacted >= plan.keys - 1 or None
 
         ended, _ = replica.until(
             "end of compaction", compacted, within_s=WITHIN_S, every_s=LOOK_S
@@ -209,12 +209,6 @@ def _room_at_rest(sandbox: Sandbox, cluster: _Cluster) -> _Room:
     replica.stop()
     present.stop()
     return room
-
-
-def _compacted(found: dict[str, object]) -> int:
-    told = found["compaction"]
-    assert isinstance(told, dict)
-    return int(told["compacted"])
 
 
 def _longest_turn_s(node: Node) -> float:
@@ -293,14 +287,14 @@ def _while_compacting(order: Order, absent: Node) -> tuple[Outcome, float]:
     node, requests = order.servers[0], prepare(order)
     absent.start()
     with node.client() as client:
-        node.until("compaction", lambda: _compacted(status(client)) or None)
+        node.until("compaction", lambda: status(client).compaction.compacted or None)
         stop = start(order, requests)
-        before, began = _compacted(status(client)), time.monotonic()
+        before, began = status(client).compaction.compacted, time.monotonic()
         if before >= order.keys - 1:
             raise RunFailed(f"all {order.keys} keys were compacted before the load")
 
         def over() -> int | None:
-            done, late = _compacted(status(client)), time.monotonic() > until
+            done, late = status(client).compaction.compacted, time.monotonic() > until
             return done if late or done >= order.keys - 1 else None
 
         until = began + order.seconds

@@ -92,7 +92,7 @@ class _Sampler:
             while not self._ended.wait(SAMPLE_S):
                 # An overloaded node refuses this request, too.
                 with suppress(BrokenAnswer, OSError):
-                    versions = int(str(status(client)["versions"]))
+                    versions = status(client).versions
                     self.samples.append((time.monotonic(), versions))
 
 
@@ -190,6 +190,6 @@ def _until_compacted(node: Node) -> None:
 
         def compacted() -> bool | None:
             found = status(client)
-            return found["floor"] == found["version_vector"] or None
+            return found.floor == found.version_vector or None
 
         node.until("end of compaction", compacted, within_s=COMPACTED_S, every_s=0.2)

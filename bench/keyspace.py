@@ -153,7 +153,7 @@ def until_compacted(node: Node, versions: int, within_s: float = WAIT_S) -> None
 
         def compacted() -> bool | None:
             found = status(client)
-            is_settled = found["floor"] == found["version_vector"]
-            return (is_settled and found["versions"] == versions) or None
+            is_settled = found.floor == found.version_vector
+            return (is_settled and found.versions == versions) or None
 
         node.until("end of compaction", compacted, within_s=within_s, every_s=POLL_S)

@@ -28,6 +28,7 @@ from typing import TypeVar
 
 from tests.process.harness import NodeProcess, clean_environment
 from tests.process.pids import end
+from twisted_kvs.core.status import Status, parse_status
 
 from .observing import children, cpu_s, rss_bytes
 from .wire import Address, BrokenAnswer, Client, get_request
@@ -283,7 +284,7 @@ class Node:
         with self.client() as client:
 
             def serving() -> bool | None:
-                return status(client)["standing"] == "serving" or None
+                return status(client).standing == "serving" or None
 
             self.until("standing 'serving'", serving)
 
@@ -357,12 +358,11 @@ def start_replicas(
     return nodes
 
 
-def status(client: Client) -> dict[str, object]:
+def status(client: Client) -> Status:
     """
     Ask a node how it stands.
 
     :raises OSError: if it does not answer.
     """
     answer = client.succeed(get_request("/kvs/status"))
-    found: dict[str, object] = json.loads(answer.body)
-    return found
+    return parse_status(json.loads(answer.body))
