@@ -6,7 +6,7 @@ import json
 import re
 from errno import EPIPE
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import click
 from click.testing import CliRunner, Result
@@ -15,55 +15,13 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.client.memory import MemoryClient, World
 from tests.client.scripted_node import WRITE, WRITTEN, ScriptedNode
 from tests.pages import PROJECT
-from twisted_kvs.cli.admin.status_table import BadStatus, status_table
+from tests.statuses import PEER, STATUS, status_with
+from twisted_kvs.cli.admin.status_table import status_table
 from twisted_kvs.cli.main import COMMANDS, main
 from twisted_kvs.client import Client
+from twisted_kvs.core.status import parse_status
 
 _T = TypeVar("_T")
-
-STATUS: dict[str, Any] = {
-    "name": "10.0.0.1:80",
-    "actor": "10.0.0.1:80#00ff",
-    "boot_id": "00",
-    "role": "replica",
-    "removed": False,
-    "standing": "serving",
-    "replica_count": 2,
-    "replicas": ["10.0.0.1:80", "10.0.0.3:80"],
-    "view": ["10.0.0.1:80", "10.0.0.2:80", "10.0.0.3:80"],
-    "numbers": {"10.0.0.1:80": 0, "10.0.0.2:80": 1, "10.0.0.3:80": 4},
-    "alive": ["10.0.0.1:80", "10.0.0.3:80"],
-    "version_vector": {"10.0.0.1:80#00ff": 17, "10.0.0.2:80#0001": 4},
-    "clock": {},
-    "lamport": 3,
-    "release": "0.3.0",
-    "versions": 12,
-    "size_bytes": 2_621_440,
-    "unfolded": 0,
-    "commits": 9,
-    "disk_full": False,
-    "hash_mismatches": 0,
-    "peers": {
-        "10.0.0.2:80": {
-            "alive": False,
-            "heard_s_ago": None,
-            "standing": "lagging",
-            "lag_s": None,
-            "writes_behind": None,
-            "equal": False,
-        },
-        "10.0.0.3:80": {
-            "release": "0.2.0",
-            "alive": True,
-            "heard_s_ago": 0.31,
-            "clock_ahead_s": -61.5,
-            "standing": "serving",
-            "lag_s": 1.25,
-            "writes_behind": 7,
-            "equal": False,
-        },
-    },
-}
 
 
 class CommandTests(SynchronousTestCase):
@@ -279,8 +237,10 @@ class CommandTests(SynchronousTestCase):
 
     def test_status_of_something_else(self) -> None:
         """If the answer is not a status, the error is one line."""
-        self.node.then(200, {"result": "hello"})
-        self.assert_one_line(self.run_kvs("status"))
+        for command in ["status"], ["balance"], ["add", "a:1"], ["remove", "a:1"]:
+            self.node.then(200, {"result": "hello"})
+            line = self.assert_one_line(self.run_kvs(*command))
+            self.assertIn("the answer is not a node's status", line)
 
     def test_errors_are_one_line(self) -> None:
         """Errors have the node's message, on one line."""
@@ -362,31 +322,30 @@ class StatusTableTests(SynchronousTestCase):
 
     def test_members(self) -> None:
         """Each member has a line with release, role, standing, last contact and lag."""
-        lines = [line.split() for line in status_table(STATUS).splitlines()]
+        lines = [line.split() for line in status_table(status_with()).splitlines()]
         for wanted in (
-            "0 10.0.0.1:80 0.3.0 replica serving itself - - -",
+            "0 10.0.0.1:80 0.9.0 replica serving itself - - -",
             "1 10.0.0.2:80 - dead - unknown - - -",
-            "4 10.0.0.3:80 0.2.0 replica serving 0.3 s ago -61.5 s 1.2 s 7 writes",
+            "4 10.0.0.3:80 0.10.0 replica serving 0.3 s ago -61.5 s 1.2 s 7 writes",
         ):
             self.assertIn(wanted.split(), lines)
 
     def test_equal_clocks(self) -> None:
         """A clock difference that is rounded to zero has no minus sign."""
-        peer = STATUS["peers"]["10.0.0.3:80"] | {"clock_ahead_s": -0.01}
-        table = status_table(STATUS | {"peers": {"10.0.0.3:80": peer}})
+        table = status_table(status_with(peers={PEER: {"clock_ahead_s": -0.01}}))
         self.assertIn("  +0.0 s  ", table)
 
     def test_a_proxy(self) -> None:
         """A proxy has no standing, because it has no data to catch up with."""
         proxy = {"role": "proxy", "standing": "lagging", "replicas": ["10.0.0.3:80"]}
-        table = status_table(STATUS | proxy)
+        table = status_table(status_with(**proxy))
         self.assertTrue(table.startswith("10.0.0.1:80  proxy\n"), table)
         self.assertNotIn("lagging", table)
 
     def test_knowledge(self) -> None:
         """Each member has one line of writes, however often it has restarted."""
         vector = {f"10.0.0.{1 + n % 50}:80#{n:016x}": 2 for n in range(1000)}
-        table = status_table(STATUS | {"version_vector": vector})
+        table = status_table(parse_status(STATUS | {"version_vector": vector}))
         self.assertEqual(
             table.rpartition("\n\n")[2].splitlines(),
             [
@@ -416,15 +375,8 @@ class StatusTableTests(SynchronousTestCase):
         missing = {"missing": {"10.0.0.2:80#0001": 7}}
         self.assertIn(
             "writes of 10.0.0.2:80#0001 up to 7 are missing",
-            status_table(STATUS | {"compaction": missing}),
+            status_table(status_with(compaction=missing)),
         )
         for field, (value, words) in troubles.items():
-            self.assertIn(words, status_table(STATUS | {field: value}))
-            self.assertNotIn(words, status_table(STATUS))
-
-    def test_newer_nodes(self) -> None:
-        """Unknown fields are ignored, but missing ones are an error."""
-        table = status_table(STATUS | {"since": "tomorrow"})
-        self.assertEqual(table, status_table(STATUS))
-        with self.assertRaises(BadStatus):
-            status_table({key: STATUS[key] for key in STATUS if key != "view"})
+            self.assertIn(words, status_table(status_with(**{field: value})))
+            self.assertNotIn(words, status_table(status_with()))

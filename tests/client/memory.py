@@ -7,7 +7,6 @@ Time passes only while a client waits.
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
@@ -31,6 +30,7 @@ from twisted_kvs.limits.admission import PortState
 from twisted_kvs.node import Node
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 from twisted_kvs.web.api import Answer
+from twisted_kvs.web.messages.bodies import to_json
 from twisted_kvs.web.port.http_port import HttpPort
 from twisted_kvs.web.port.request import Match
 
@@ -40,7 +40,7 @@ PATIENCE_S = 60.0
 
 
 def _status(node: Node, _: object) -> Answer:
-    return Answer(200, json.dumps(node.reports.status()).encode())
+    return Answer(200, to_json(node.reports.status()))
 
 
 class World(MemoryNetwork):

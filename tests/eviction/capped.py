@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+import msgspec
+
 from tests.resp.redis_case import RedisCase
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.settings import Settings
@@ -45,7 +47,7 @@ class CappedCase(RedisCase):
 
     def figures(self, at: int = 0) -> Any:
         """Return what the status of a node says about its data."""
-        return self.node(at).reports.status()["data"]
+        return msgspec.to_builtins(self.node(at).reports.status().data)
 
     def cut_off(self, at: int) -> None:
         """Partition one node from the others, and wait until all have noticed."""

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from tests.selection import slow
 from twisted_kvs.cli.admin.status_table import status_table
 from twisted_kvs.core.settings import EVICTION_POLICIES
@@ -187,6 +185,6 @@ class ReportTests(CappedCase):
         self.fill("k", 80)
         self.cluster.advance(3)
         self.assertLessEqual(self.figures()["bytes"], CAP // 2)
-        status: Any = self.node(0).reports.status()
+        status = self.node(0).reports.status()
         self.assertIn(f"{self.names[2]} HAS ANOTHER CAP", status_table(status))
         self.assertIn("of 97.7 KiB, allkeys-lru", status_table(status))

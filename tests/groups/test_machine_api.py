@@ -70,6 +70,14 @@ class StatusTests(MachinesCase):
         self.assertEqual(status["alive"], [first.name])
         self.assertFalse(status["peers"][second.name]["alive"])
 
+    def test_it_says_why_majority_keys_wait(self) -> None:
+        first, *others = self.cluster(3, 2, k=3, KVS_MAJORITY_KEYS="lock:*")
+        for machine in others:
+            machine.stop()
+        self.network.advance(5)
+        patterns = first.ask("GET", STATUS).fields["key_patterns"]
+        self.assertIn("reaches 1 of 3 members", patterns["majority_keys_wait"])
+
     def test_one_group(self) -> None:
         """With ``group``, status and ``update_view`` are about that group only."""
         first, second = self.cluster(2, 2, k=2)

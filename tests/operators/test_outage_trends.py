@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
-import json
-from typing import Any
-
-import msgspec
-
 from tests.selection import slow
 from tests.web.fakes import RawClient
 from tests.web.metrics_case import MetricsCase
 from twisted_kvs.cli.admin.status_table import status_table
-from twisted_kvs.groups.merged_status import machine_status
+from twisted_kvs.core.status import Status
 from twisted_kvs.operators import outage_trends
 from twisted_kvs.simulation.world.disk import SimulatedDisk
 
@@ -21,9 +16,9 @@ FREE = 10**9
 class OutlookCase(MetricsCase):
     """Reads the status of a node."""
 
-    def status(self, at: int = 0) -> Any:
-        """Return the status as a client gets it."""
-        return json.loads(msgspec.json.encode(self.node(at).reports.status()))
+    def status(self, at: int = 0) -> Status:
+        """Return the status of a node."""
+        return self.node(at).reports.status()
 
 
 @slow
@@ -48,10 +43,10 @@ class BlockedCompactionTests(OutlookCase):
     def test_member_time_and_cost(self) -> None:
         """The status and the metrics say which member, since when, and the cost."""
         status = self.status()
-        since = status["compaction"]["blocked_since"]
+        since = status.compaction.blocked_since
         self.assertEqual(list(since), [self.away])
         self.assertApproximates(since[self.away], self.deleted_at, 2)
-        cost = status["compaction"]["waiting_bytes"]
+        cost = status.compaction.waiting_bytes
         self.assertGreater(cost, 0)
         self.assertEqual(self.value("kvs_compaction_waiting_bytes"), cost)
         self.assertRegex(
@@ -62,11 +57,11 @@ class BlockedCompactionTests(OutlookCase):
 
     def test_the_time_survives_a_restart(self) -> None:
         """The member is named without a gap, and with the same time."""
-        since = self.status()["compaction"]["blocked_since"]
+        since = self.status().compaction.blocked_since
         self.restart()
         for seconds in (0, 5, 15):
             self.cluster.advance(seconds)
-            self.assertEqual(self.status()["compaction"]["blocked_since"], since)
+            self.assertEqual(self.status().compaction.blocked_since, since)
         self.assertGreater(self.value("kvs_compaction_blocked_seconds", self.away), 48)
 
     def test_a_member_that_has_returned_is_forgotten(self) -> None:
@@ -77,7 +72,7 @@ class BlockedCompactionTests(OutlookCase):
         self.restart()
         self.simulation.injector.start(2)
         self.cluster.advance(8)
-        self.assertEqual(self.status()["compaction"]["blocked_since"], {})
+        self.assertEqual(self.status().compaction.blocked_since, {})
         self.restart()
         self.assertNotIn("compaction", status_table(self.status()))
 
@@ -87,29 +82,13 @@ class BlockedCompactionTests(OutlookCase):
         self.cluster.advance(4)
         self.change_view(0, "remove", self.away)
         self.cluster.advance(1)
-        self.assertEqual(self.status()["compaction"]["blocked_since"], {})
+        self.assertEqual(self.status().compaction.blocked_since, {})
 
     def test_waiting_costs_no_commits(self) -> None:
         """The time is stored once."""
-        commits = self.status()["commits"]
+        commits = self.status().commits
         self.cluster.advance(20)
-        self.assertEqual(self.status()["commits"], commits)
-
-    def test_groups(self) -> None:
-        """A machine shows the earliest time, and its groups fill one disk together."""
-        groups = [self.status() | {"group": group} for group in (0, 1)]
-        for one, since in zip(groups, (200, 100), strict=True):
-            one["compaction"] |= {
-                "blocked_since": {self.away: since},
-                "waiting_bytes": since,
-            }
-            one["disk"] |= {"free_bytes": 6000, "growth_bytes_per_s": since}
-        groups[1]["no_primary_s"] = 5.0
-        machine = machine_status(groups)
-        self.assertEqual(machine["compaction"]["blocked_since"], {self.away: 100})
-        self.assertEqual(machine["compaction"]["waiting_bytes"], 300)
-        self.assertEqual(machine["disk"]["full_in_s"], 20)
-        self.assertEqual(machine["no_primary_s"], 5.0)
+        self.assertEqual(self.status().commits, commits)
 
 
 class DiskTests(OutlookCase):
@@ -140,15 +119,15 @@ class DiskTests(OutlookCase):
         """The forecast is free space by growth, and ends when the growth is past."""
         self.give_disk()
         self.grow(3)
-        self.assertIsNone(self.status()["disk"]["full_in_s"])
+        self.assertIsNone(self.status().disk.full_in_s)
         self.grow(30)
         status = self.status()
-        self.assertApproximates(status["disk"]["full_in_s"], 100_000, 10_000)
+        self.assertApproximates(status.disk.full_in_s, 100_000, 10_000)
         growth = self.value("kvs_store_growth_bytes_per_second")
         self.assertApproximates(growth, 10_000, 1000)
         self.assertRegex(status_table(status), r"953.7 MiB free, full in \d\d h at")
         self.cluster.advance(2 * outage_trends.SAMPLES_MAX)
-        self.assertIsNone(self.status()["disk"]["full_in_s"])
+        self.assertIsNone(self.status().disk.full_in_s)
 
     def test_a_store_at_its_cap(self) -> None:
         """Growth up to the cap is no trend; growth of the files after that is one."""
@@ -156,11 +135,11 @@ class DiskTests(OutlookCase):
         self.give_disk()
         self.grow(10)
         self.cluster.advance(15)
-        self.assertIsNone(self.status()["disk"]["full_in_s"])
+        self.assertIsNone(self.status().disk.full_in_s)
         disk = self.cluster.disks[self.names[0]]
         self.patch(type(disk), "size_bytes", 2 * disk.size_bytes)
         self.cluster.advance(3)
-        self.assertIsNotNone(self.status()["disk"]["full_in_s"])
+        self.assertIsNotNone(self.status().disk.full_in_s)
 
     def test_a_store_that_shrinks(self) -> None:
         """A negative growth would raise the alert."""
@@ -174,7 +153,7 @@ class DiskTests(OutlookCase):
     def test_a_store_in_memory(self) -> None:
         """Without a disk there is no forecast, and no alert."""
         self.grow(15)
-        self.assertIsNone(self.status()["disk"]["full_in_s"])
+        self.assertIsNone(self.status().disk.full_in_s)
         self.assertEqual(self.value("kvs_store_growth_bytes_per_second"), 0)
 
 
@@ -187,10 +166,10 @@ class NoPrimaryTests(OutlookCase):
         self.open(4, at=3)
         self.client().put(self.names[0], "k", "v")
         self.cluster.advance(30)
-        self.assertEqual([self.status(n)["no_primary_s"] for n in range(4)], [None] * 4)
+        self.assertEqual([self.status(n).no_primary_s for n in range(4)], [None] * 4)
         self.simulation.injector.partition(0b1000)
         self.cluster.advance(25)
-        self.assertApproximates(self.status(3)["no_primary_s"], 22, 3)
+        self.assertApproximates(self.status(3).no_primary_s, 22, 3)
         self.assertIn("NO PRIMARY for 2", status_table(self.status(3)))
         self.assertEqual(self.value("kvs_has_primary"), 0)
         self.simulation.injector.heal()
@@ -212,7 +191,7 @@ class NoPrimaryTests(OutlookCase):
             self.simulation.injector.restart(node)
             self.cluster.advance(10)
         for _ in ("connected", "cut"):
-            found = [self.status(node)["no_primary_s"] for node in (0, 1)]
+            found = [self.status(node).no_primary_s for node in (0, 1)]
             self.assertEqual(found, [None, None])
             self.simulation.injector.partition(0b01)
             self.cluster.advance(15)

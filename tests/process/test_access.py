@@ -13,6 +13,7 @@ from typing import Any
 from twisted_kvs.cli.admin.status_table import status_table
 from twisted_kvs.client import Client, Forbidden, Unauthorized
 from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
+from twisted_kvs.core.status import parse_status
 
 from .asking import Answer, ask, scrape
 from .balancing import is_ready
@@ -145,7 +146,7 @@ class AccessTests(ProcessCase):
         wanted = dict.fromkeys(self.names[1:], "same")
         wanted |= {forgotten: "different", is_open: "missing"}
         wait_until("both are named", lambda: compared() == wanted, START_S)
-        table = status_table(status())
+        table = status_table(parse_status(status()))
         self.assertIn(f"{forgotten} HAS OTHER SECRETS IN ITS AUTH FILE", table)
         self.assertIn(f"{is_open} HAS NO AUTH FILE", table)
         self.assertIn("\nkvs_auth_file_mismatches 2.0\n", scrape(self.names[0]))

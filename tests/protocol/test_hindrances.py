@@ -6,7 +6,6 @@ from twisted.logger import capturedLogs, formatEvent
 
 from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
-from twisted_kvs.cli.admin.status_table import parse_node
 from twisted_kvs.core.errors import StoreLocked
 from twisted_kvs.core.messages.peer import Hindrance
 from twisted_kvs.replication.failover.handover import STALLED_S
@@ -113,8 +112,8 @@ class FullDiskTests(HindranceCase):
         """The replica and its peer both have it in their status."""
 
         def shown() -> list[str | None]:
-            statuses = [parse_node(node.reports.status()) for node in self.nodes()]
-            return [status.hindrance_of(self.names[1]) for status in statuses]
+            statuses = [node.reports.status() for node in self.nodes()]
+            return [status.member(self.names[1]).hindrance for status in statuses]
 
         self.begin()
         self.injector.full(1, True)

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import json
 from functools import partial
 from itertools import product
 
-import msgspec
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.task import deferLater
 from twisted.logger import capturedLogs, formatEvent
@@ -36,7 +34,7 @@ def hide(simulation: Simulation, at: int, seconds: float = NOTICED_S) -> None:
 
 def table(node: Node) -> str:
     """Return what ``kvs status`` prints."""
-    return status_table(json.loads(msgspec.json.encode(node.reports.status())))
+    return status_table(node.reports.status())
 
 
 @slow

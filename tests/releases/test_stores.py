@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
+import msgspec
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
@@ -139,7 +140,7 @@ class ReleasedStoreTests(SynchronousTestCase):
         for name in map(Name, NAMES):
             for opened in self.open(name):
                 node, stored = opened.nodes[name], opened.answers["stores"][name]
-                status = node.reports.status()
+                status = msgspec.to_builtins(node.reports.status())
                 self.assertEqual({**status, **stored["status"]}, status)
                 self.assert_answers(opened, name, stored["keys"])
                 early, last = map(node.tokens.decode, stored["payloads"])

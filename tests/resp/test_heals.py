@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from tests.selection import slow
 
 from .sites_case import SitesCase
@@ -69,9 +67,9 @@ class HealTests(SitesCase):
         self.cluster.advance(20)
         self.simulation.injector.restart(1)
         self.cluster.advance(10)
-        status: Any = self.node(1).reports.status()
-        self.assertEqual(status["sites"]["a"]["members"], self.names[:1])
-        peer = status["peers"][self.names[0]]
-        self.assertEqual(peer["site"], "a")
+        status = self.node(1).reports.status()
+        self.assertEqual(status.sites["a"].members, self.names[:1])
+        peer = status.peers[self.names[0]]
+        self.assertEqual(peer.site, "a")
         for name in "heard_s_ago", "clock_ahead_s", "lag_s", "round_trip_s":
-            self.assertIsNone(peer[name], name)
+            self.assertIsNone(getattr(peer, name), name)

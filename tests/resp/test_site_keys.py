@@ -248,7 +248,7 @@ class AdviceTests(SitesCase):
         status = self.node(1).reports.status()
         table = status_table(status)
         self.assertIn("AT RISK (Bull or BullMQ, Docket or Prefect)", table)
-        self.assertIn(f"\nprimary: {status['primary']}\n", table)
+        self.assertIn(f"\nprimary: {status.primary}\n", table)
 
     def test_own_prefix(self) -> None:
         """A second key of the library tells it from other applications."""

@@ -19,6 +19,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.status import GroupStatuses, SilentGroup, Status
 from twisted_kvs.web.api import Answer, error_answer
 from twisted_kvs.web.messages.bodies import NodeDetails, Replicas, to_json
 from twisted_kvs.web.messages.parsing import parse_group
@@ -130,10 +131,12 @@ def _replicas(answers: list[Answer]) -> Answer:
 
 
 def _status(answers: list[Answer]) -> Answer:
-    groups = [msgspec.json.decode(answer.body) for answer in answers]
-    for n, answer in enumerate(answers):
-        if answer.status != _OK:
-            groups[n] = {"group": n, "error": groups[n]["msg"]}
+    groups = GroupStatuses(
+        msgspec.json.decode(one.body, type=Status)
+        if one.status == _OK
+        else SilentGroup(n, msgspec.json.decode(one.body)["msg"])
+        for n, one in enumerate(answers)
+    )
     return Answer(_OK, to_json(machine_status(groups)))
 
 

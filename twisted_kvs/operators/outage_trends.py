@@ -176,10 +176,3 @@ class OutageTrends:
         if since.keys() != replica.blocked_since_us.keys() and not committer.is_failing:
             replica.set_blocked_since({n: int(at.wall_us) for n, at in since.items()})
             committer.kick()
-
-
-def full_in_s(free_bytes: int | None, growth_bytes_per_s: float) -> int | None:
-    """Return in how many seconds a disk will be full; None if nothing grows on it."""
-    if free_bytes is None or not growth_bytes_per_s:
-        return None
-    return round(free_bytes / growth_bytes_per_s)

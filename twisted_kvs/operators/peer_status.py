@@ -10,8 +10,8 @@ from attrs import define
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.core.causality import Name, VersionVector, leq
 from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.status import Peer
 from twisted_kvs.metrics import Metric, gauge
-from twisted_kvs.replication.gossip.vectors import PeerVectors
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.runtime.environment import Runtime
 
@@ -24,7 +24,6 @@ class PeerStatus:
     _members: Members
     _replica_set: ReplicaSet
     _replica: Replica
-    _peer_vectors: PeerVectors
 
     def lags_s(self) -> dict[str, float]:
         """
@@ -35,12 +34,9 @@ class PeerStatus:
         lags = {peer: self._replica_set.lag_s(peer) for peer in peers}
         return {peer: lag for peer, lag in lags.items() if lag is not None}
 
-    def comparison(self) -> dict[str, object]:
-        """Return the fields of the status that compare the peers with this node."""
-        return {
-            "hash_mismatches": self._peer_vectors.hash_mismatches,
-            "peers": {peer: self._peer(peer) for peer in sorted(self._members.peers)},
-        }
+    def peers(self) -> dict[str, Peer]:
+        """Return what this node knows of each peer, in the order of their names."""
+        return {peer: self._peer(peer) for peer in sorted(self._members.peers)}
 
     def metrics(self) -> Iterator[Metric]:
         yield gauge(
@@ -56,29 +52,29 @@ class PeerStatus:
             sum(one not in {"same", None} for one in compared),
         )
 
-    def _peer(self, peer: Name) -> dict[str, object]:
+    def _peer(self, peer: Name) -> Peer:
         state, durable = self._replica_set.of(peer), self._replica.durable.vv
         liveness = self._members.liveness
         heard_s = liveness.last_heard_s(peer, self._runtime.now())
         heard_s = None if liveness.is_presumed(peer) else heard_s
         ahead_s = round(state.clock_ahead_s, 3) if state.wall_us else None
         lag_s = self._replica_set.lag_s(peer)
-        return {
-            "alive": peer in self._members.alive(),
-            "site": self._members.site_of(peer) or None,
-            "round_trip_s": round(self._members.sites.round_trip_s(peer), 6) or None,
-            "release": state.release,
-            "auth_file": self._compare_auth_file(peer),
-            "heard_s_ago": None if heard_s is None else round(heard_s, 3),
-            "clock_ahead_s": ahead_s,
-            "standing": state.standing.name.lower(),
-            "hindrance": state.hindrance and state.hindrance.name.lower(),
-            "lag_s": None if lag_s is None else round(lag_s, 3),
-            "writes_behind": _writes_behind(durable, state.vv)
+        return Peer(
+            alive=peer in self._members.alive(),
+            site=self._members.site_of(peer) or None,
+            round_trip_s=round(self._members.sites.round_trip_s(peer), 6) or None,
+            release=state.release,
+            auth_file=self._compare_auth_file(peer),
+            heard_s_ago=None if heard_s is None else round(heard_s, 3),
+            clock_ahead_s=ahead_s,
+            standing=state.standing.name.lower(),
+            hindrance=state.hindrance.name.lower() if state.hindrance else None,
+            lag_s=None if lag_s is None else round(lag_s, 3),
+            writes_behind=_writes_behind(durable, state.vv)
             if state.holds_all
             else None,
-            "equal": leq(durable, state.vv) and leq(state.vv, durable),
-        }
+            equal=leq(durable, state.vv) and leq(state.vv, durable),
+        )
 
     def _compare_auth_file(
         self, peer: Name

@@ -12,7 +12,6 @@ from twisted_kvs.requests.wiring.requests import RequestParts
 from .conflicts import Conflicts
 from .first_contact import FirstContact
 from .key_counts import KeyCounter
-from .member_status import MemberStatus
 from .outage_trends import OutageTrends
 from .peer_status import PeerStatus
 from .reports import NodeStatus
@@ -59,15 +58,7 @@ class OperatorParts(Parts):
         )
         self.first_contact = FirstContact(runtime, members, replication.primary_order)
         self.peer_status = PeerStatus(
-            runtime, members, replication.replica_set, replica, replication.peer_vectors
-        )
-        self.member_status = MemberStatus(
-            runtime,
-            members,
-            replication.standing,
-            replication.primary_order,
-            replication.seed_join,
-            self.trends,
+            runtime, members, replication.replica_set, replica
         )
         self.store_status = StoreStatus(
             runtime,
@@ -83,11 +74,17 @@ class OperatorParts(Parts):
         )
         self.reports = NodeStatus(
             runtime,
+            members,
             replica,
+            committer,
             cluster.protocol,
+            replication.standing,
+            replication.primary_order,
+            replication.seed_join,
+            replication.peer_vectors,
             requests.redis.advice,
             requests.routing.majority,
-            self.member_status,
+            self.trends,
             self.store_status,
             self.peer_status,
         )

@@ -176,7 +176,7 @@ class CompactionTests(DeleteCase):
         for node in self.nodes():
             self.assertEqual(node.replication.compactor.blocked_by(), {})
             self.assertEqual(node.replication.compactor.missing(), {gone: 1})
-            self.assertIn(gone, repr(node.reports.status()["compaction"]))
+            self.assertIn(gone, node.reports.status().compaction.missing)
 
     def test_what_waits_for_others_is_not_looked_at_all_the_time(self) -> None:
         """

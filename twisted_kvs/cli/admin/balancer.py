@@ -19,9 +19,9 @@ from typing import NamedTuple
 
 from twisted_kvs.client import Client, Value
 from twisted_kvs.core.errors import BadRequest, KVSError, Unanswered
+from twisted_kvs.core.status import SilentGroup, Status, parse_status
 
 from .placement import ReplicaMove, lasting_sites, plan, plan_with_sites, replica_counts
-from .status_table import NodeStatus, SilentGroup, parse_groups, parse_node
 
 POLL_S = 0.25
 SILENCE_S = 5.0
@@ -59,6 +59,11 @@ class Balanced(NamedTuple):
             replicas = ", ".join(name for name, held in self.held.items() if held)
             return f"moved {moved}; the replicas are {replicas}"
         return f"moved {moved}; each machine holds {counts} of {self.groups} groups"
+
+
+def read_status(client: Client) -> Status:
+    """Return the status of the node or the machine that answers."""
+    return parse_status(client.ask("GET", "/kvs/status"))
 
 
 def update_view(
@@ -131,11 +136,11 @@ class Balancer:
         began = self.now()
         while True:
             waited_s = self.now() - began
-            groups = [one for one in self._read_status() if isinstance(one, NodeStatus)]
+            groups = [one for one in self._read_groups() if isinstance(one, Status)]
             if not all(name in one.view for one in groups):
                 return False
             _check_member(groups)
-            if all(one.has_heard(name, within_s=waited_s) for one in groups):
+            if all(_has_heard(one, name, within_s=waited_s) for one in groups):
                 return True
             if waited_s >= SILENCE_S:
                 risk = "" if all(map(_has_serving_replica, groups)) else _DATA_RISK
@@ -143,26 +148,26 @@ class Balancer:
                 return False
             self.sleep(POLL_S)
 
-    def wait_for_site(self, name: str) -> NodeStatus:
+    def wait_for_site(self, name: str) -> Status:
         """Wait up to ``SILENCE_S`` for the site of a new member; return the status."""
         began = self.now()
         while True:
-            status = parse_node(self.client.ask("GET", "/kvs/status"))
+            status = read_status(self.client)
             is_known = name in status.site_of or not status.sites
             if is_known or self.now() - began >= SILENCE_S:
                 return status
             self.sleep(POLL_S)
 
-    def _read_status(self) -> list[NodeStatus | SilentGroup]:
-        status = self.client.ask("GET", "/kvs/status")
-        return parse_groups(status) or [parse_node(status)]
+    def _read_groups(self) -> list[Status | SilentGroup]:
+        status = read_status(self.client)
+        return list(status.groups or [status])
 
-    def _wait_until_safe(self, leaving: str | None) -> list[NodeStatus]:
+    def _wait_until_safe(self, leaving: str | None) -> list[Status]:
         """Wait until a replica may safely be moved; return the status of each group."""
         began = unblocked_at = printed_at = self.now()
         while True:
-            statuses, now = self._read_status(), self.now()
-            groups = [one for one in statuses if isinstance(one, NodeStatus)]
+            statuses, now = self._read_groups(), self.now()
+            groups = [one for one in statuses if isinstance(one, Status)]
             obstacle, lag_text = _why_unsafe(statuses), _describe_lag(groups, leaving)
             is_ready = groups == statuses and not lag_text
             if leaving and is_ready and _is_idle(groups, leaving):
@@ -183,7 +188,7 @@ class Balancer:
             self.sleep(POLL_S)
 
 
-def _why_unsafe(groups: Sequence[NodeStatus | SilentGroup]) -> str | None:
+def _why_unsafe(groups: Sequence[Status | SilentGroup]) -> str | None:
     """
     Return why no replica may be moved now, with advice; None if a move is safe.
 
@@ -207,26 +212,26 @@ def _why_unsafe(groups: Sequence[NodeStatus | SilentGroup]) -> str | None:
             return f"{name} is a member of only some groups; add it, or remove it"
         if k != first_k:
             return "the groups have different values of K; restart a machine with K"
-    sites = [one.site_of for one in groups if isinstance(one, NodeStatus)]
+    sites = [one.site_of for one in groups if isinstance(one, Status)]
     if any(one != sites[0] for one in sites):
         return "the groups do not agree on the sites yet; wait a moment"
     return None
 
 
-def _check_member(groups: Sequence[NodeStatus]) -> None:
+def _check_member(groups: Sequence[Status]) -> None:
     for group in groups:
         if group.removed or group.joining:
             raise BadRequest(f"{group.name} is not a member; ask one with --node")
 
 
-def _plan(groups: Sequence[NodeStatus], leaving: str | None) -> list[ReplicaMove]:
+def _plan(groups: Sequence[Status], leaving: str | None) -> list[ReplicaMove]:
     views, k = [one.view for one in groups], groups[0].replica_count
     if sites := lasting_sites(groups[0].site_of, leaving):
         return list(plan_with_sites(views, k, sites, leaving))
     return plan(views, k, leaving)
 
 
-def _is_idle(groups: Sequence[NodeStatus], name: str) -> bool:
+def _is_idle(groups: Sequence[Status], name: str) -> bool:
     """
     Whether a member has no replica to hand over, and no other replica has to move.
 
@@ -237,11 +242,19 @@ def _is_idle(groups: Sequence[NodeStatus], name: str) -> bool:
     return has_same_members and not is_replica and not _plan(groups, name)
 
 
-def _has_serving_replica(group: NodeStatus) -> bool:
-    return any(group.standing_of(name) == "serving" for name in group.replicas)
+def _has_heard(group: Status, name: str, *, within_s: float) -> bool:
+    """Whether a member is the node that answers, or was heard within ``within_s``."""
+    if name not in group.peers:
+        return name == group.name
+    ago_s = group.peers[name].heard_s_ago
+    return ago_s is not None and ago_s <= within_s
 
 
-def _describe_lag(groups: Sequence[NodeStatus], leaving: str | None) -> str | None:
+def _has_serving_replica(group: Status) -> bool:
+    return any(group.member(name).standing == "serving" for name in group.replicas)
+
+
+def _describe_lag(groups: Sequence[Status], leaving: str | None) -> str | None:
     """
     Return a message that names a replica that has not caught up, or None.
 
@@ -249,7 +262,7 @@ def _describe_lag(groups: Sequence[NodeStatus], leaving: str | None) -> str | No
     """
     for status in groups:
         for name in status.replicas:
-            if name != leaving and status.standing_of(name) != "serving":
+            if name != leaving and status.member(name).standing != "serving":
                 group = "" if status.group is None else f" with group {status.group}"
                 return f"{name} has not caught up{group}"
     return None

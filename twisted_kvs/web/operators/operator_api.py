@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import cast
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred, ensureDeferred
 
 from twisted_kvs.limits.admission import PortState
@@ -50,8 +50,16 @@ class OperatorApi:
     def status(self, request: HttpRequest) -> Answer:
         """Return the state of this node, for operators."""
         parse_group(request.query, self.counts.own)
-        fields = self.node.reports.status() | describe_groups(self.counts)
-        return Answer(200, to_json(fields | describe_sites(fields)))
+        status, (number, groups) = self.node.reports.status(), self.counts.slot_range
+        sizes = {name: len(site.members) for name, site in status.sites.items()}
+        status = replace(
+            status,
+            group=number if groups > 1 else None,
+            group_count=groups,
+            other_group_counts=self.counts.others,
+            similar_sites=similar_sites(sizes),
+        )
+        return Answer(200, to_json(status))
 
     @app.route("/metrics", methods=["GET"])
     @answers(Kind.METRICS, Right.NONE)
@@ -94,26 +102,3 @@ class OperatorApi:
         """Run one Redis command for the console of the web UI."""
         parse_group(request.query, self.counts.own)
         return answer_console(request, self.run_command)
-
-
-def describe_groups(counts: GroupCounts) -> dict[str, object]:
-    """
-    Return the fields of the status that are about groups.
-
-    Only the process of a group has ``group``, its number.  ``other_group_counts`` maps
-    unreachable members and seeds to their ``group_count``, if it differs from this
-    node's.
-    """
-    number, groups = counts.slot_range
-    return {
-        **({"group": number} if groups > 1 else {}),
-        "group_count": groups,
-        "other_group_counts": counts.others,
-    }
-
-
-def describe_sites(status: dict[str, object]) -> dict[str, object]:
-    """Return the field ``similar_sites``: the sites in a status that look mistyped."""
-    sites = cast(dict[str, dict[str, list[str]]], status["sites"])
-    sizes = {site: len(one["members"]) for site, one in sites.items()}
-    return {"similar_sites": similar_sites(sizes)}
