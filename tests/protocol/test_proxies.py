@@ -59,6 +59,13 @@ class DroppedWriteTests(ClusterCase):
 
     def test_a_replica_does_not_wait_for_them_forever(self) -> None:
         """With K=1 it would mark its answers as stale, although no node has more."""
+        self.assert_serves_after_the_loss(has_a_write=True)
+
+    def test_nor_does_an_empty_replica(self) -> None:
+        """Its digest equals that of the proxy, which so never names what it dropped."""
+        self.assert_serves_after_the_loss(has_a_write=False)
+
+    def assert_serves_after_the_loss(self, *, has_a_write: bool) -> None:
         injector = self.start(3, k=1).injector
         proxy = self.node(2)
         injector.cut_off(2)
@@ -84,8 +91,8 @@ class DroppedWriteTests(ClusterCase):
         injector.kill(1, keep_disk=False)
         self.assertFalse(replication.standing.serves)
 
-        # With equal digests, the proxy would not send the vector of dropped writes.
-        self.client().put(self.names[0], "other", "v")
+        if has_a_write:
+            self.client().put(self.names[0], "other", "v")
         held.restore()
         injector.heal()
         self.cluster.advance(5)

@@ -133,6 +133,8 @@ class OwnStanding:
         """The writes that this node must have before it is the first replica to serve.
         For each peer asked during catch-up: the first version vector that the peer
         reported after learning this node's view; None until then."""
+        self._must_cover_since: dict[Name, float] = {}
+        """When this node has heard each of these version vectors."""
         self._alone_commit = 0
         """The last commit when this node began to serve as the only member.  If this
         commit is rolled back, the other members may be back in the view, so this node
@@ -633,6 +635,16 @@ class OwnStanding:
         if vv and dropped:
             self._must_cover[peer] = lacking(vv, dropped)
 
+    def heard_equal(self, peer: Name, vv: VersionVector, asked_at: float) -> None:
+        """
+        Stop waiting for more writes of a peer whose digest equals that of this node.
+
+        Such a peer sends no vectors, and so does not name the writes that it has
+        dropped.  Only a later answer counts: an earlier one may predate these writes.
+        """
+        if self._must_cover.get(peer) and self._must_cover_since[peer] < asked_at:
+            self._must_cover[peer] = vv
+
     def heard_vv(self, peer: Name) -> None:
         """
         Use the version vector that a peer has just reported, for this node's catch-up
@@ -646,6 +658,7 @@ class OwnStanding:
         replica_set, members = self._replica_set, self._members
         if self._must_cover.get(peer) is None and members.knows_view(peer):
             self._must_cover[peer] = replica_set.of(peer).vv
+            self._must_cover_since[peer] = self._runtime.now()
         if not self._may_drop or peer not in members.replicas():
             return
         if self._replicas_have_all() and self._replica.idle:

@@ -95,6 +95,7 @@ class PeerVectors:
     ) -> None:
         """Record that a peer had the same writes as this node in the state ``mine``."""
         self._learn_equal_digest(peer, mine, answer.header, asked_at=mine.at.steady_s)
+        self.standing.heard_equal(peer, mine.vv, mine.at.steady_s)
         acked_vv = answer.acknowledged(mine.vv)
         self.replica_set.learn_writes(peer, mine.at, mine.vv, acked_vv)
 
