@@ -2,6 +2,6 @@
 What released programs have stored and offered; a directory for each release.
 
 ``make_store.py`` makes the archives, and ``test_stores.py`` opens them.  The list of
-what releases offer is ``surface.txt``, made by ``surface.py``.  The tests in
-``tests/process/`` run the program from the wheel.
+what the last release documents is ``surface.txt``, made by ``surface.py``.  The tests
+in ``tests/process/`` run the program from the wheel.
 """

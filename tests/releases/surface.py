@@ -1,7 +1,7 @@
 """
-What releases offer to programs, scripts and dashboards: ``surface.txt``, a fact a line.
+What the last release documents for programs: ``surface.txt``, a fact a line.
 
-``python -m tests.releases.surface`` adds what is new.  It never removes a line.
+``python -m tests.releases.surface`` writes the file anew, when a release is frozen.
 ``X=`` takes a value, ``1:x`` is the first argument, ``?x`` is in the query, ``X:`` is a
 header, and ``$X`` an environment variable.
 
@@ -15,14 +15,13 @@ import dis
 import inspect
 import json
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from functools import reduce
-from importlib.util import find_spec
 from itertools import count
 from operator import getitem
 from pathlib import Path
 from pkgutil import resolve_name
-from types import FunctionType, ModuleType, SimpleNamespace
+from types import FunctionType, SimpleNamespace
 from typing import Any, cast
 
 import click
@@ -31,6 +30,7 @@ from click.testing import CliRunner
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.client.memory import PORT, MemoryClient, World
+from tests.manual.marks import documented_names
 from tests.pages import PROJECT
 from tests.resp.redis_case import OneNodeCase
 from tests.web.fakes import RawClient
@@ -45,7 +45,12 @@ from twisted_kvs.web.messages import bodies
 from twisted_kvs.web.messages.batches import KeyWrite
 
 FILE = Path(__file__).with_name("surface.txt")
-REFERENCE = PROJECT / "docs/reference/python-api.md"
+USER_DOCS = (
+    "README.md",
+    "docs/guide/*.md",
+    "docs/operations/*.md",
+    "docs/reference/*.md",
+)
 MEMBER = "10.0.0.24:8080"
 COMMANDS = (
     *("put k v", "get k", "why k", "resolve k w", "delete k"),
@@ -53,6 +58,7 @@ COMMANDS = (
     "watch",
 )
 """They print a line of JSON, or several."""
+_DETAIL = re.compile(r" (required|optional|counter|gauge|histogram|= .*|is a \w+)$")
 
 
 def read() -> set[str]:
@@ -71,12 +77,21 @@ def find_breaks(promised: set[str], offered: set[str]) -> list[str]:
     return sorted(promised - offered - eased | demands)
 
 
-def describe(promised: set[str]) -> set[str]:
-    """
-    Return what the code offers.
+def unannounced(breaks: Sequence[str], upgrade_steps: str) -> list[str]:
+    """Return the breaks that no upgrade step names; a whole covers its parts."""
+    named = set(re.findall(r"[\w/{}-]+", " ".join(re.findall("`.+?`", upgrade_steps))))
+    subjects = {fact: _DETAIL.sub("", fact) for fact in breaks}
+    announced = [one for one in subjects.values() if _last_name(one) in named]
+    parts = tuple(f"{one}{separator}" for one in announced for separator in " .{")
+    return [fact for fact in breaks if not f"{fact} ".startswith(parts)]
 
-    :param promised: the facts in the file: what was retired works, but may be hidden.
-    """
+
+def _last_name(subject: str) -> str:
+    return str(re.findall(r"[\w/{}-]+", subject)[-1])
+
+
+def describe() -> set[str]:
+    """Return what the code offers, as far as the manual or a help text names it."""
     world, case = World(), MetricsCase()
     world.start()
     case.cluster, case.names = world.cluster, [Name(name) for name in world.names]
@@ -88,37 +103,27 @@ def describe(promised: set[str]) -> set[str]:
     world.listen(world.names[0].partition(":")[0], PORT, site)
     node = RawClient.of(site)
     return {
-        *_python(promised),
+        *_python(),
         *_node_options(),
         *_commands(),
-        *_output(world),
+        *_documented(_output(world)),
         *_routes(node.ask(b"GET", b"/v1/openapi.json").json),
-        *_bodies(node),
+        *_documented(_bodies(node)),
         *_metrics(node.ask(b"GET", b"/metrics").body.decode()),
         *_redis_commands(),
     }
 
 
-def _python(promised: Iterable[str]) -> Iterator[str]:
-    """Describe the names in the reference, and those in the file."""
-    text = REFERENCE.read_text("utf-8")
-    names = set(re.findall(r":: (twisted_kvs\.\S+)", text))
-    for fact in promised:
-        if fact.startswith("python -m ") and find_spec(fact.split()[2]):
-            yield fact
-        elif found := re.match(r"twisted_kvs\.[a-z_.]+\w+", fact):
-            names.add(found[0])
-    for name in names:
-        try:
-            thing = resolve_name(name)
-        except (AttributeError, ImportError):
-            continue
-        if isinstance(thing, ModuleType):
-            own = (key for key, one in vars(thing).items() if inspect.isclass(one))
-            for key in getattr(thing, "__all__", own):
-                yield from _name(f"{name}.{key}", getattr(thing, key))
-        else:
-            yield from _name(name, thing)
+def _documented(facts: Iterable[str]) -> Iterator[str]:
+    """Leave out the fields that no page names; they may change freely."""
+    pages = (path for pattern in USER_DOCS for path in PROJECT.glob(pattern))
+    words = {word for x in pages for word in re.findall(r"\w+", x.read_text("utf-8"))}
+    return (fact for fact in facts if _last_name(_DETAIL.sub("", fact)) in words)
+
+
+def _python() -> Iterator[str]:
+    for name in documented_names():
+        yield from _name(name, resolve_name(name))
 
 
 def _name(name: str, thing: Any) -> Iterator[str]:
@@ -166,6 +171,8 @@ def _node_options() -> Iterator[str]:
 def _commands() -> Iterator[str]:
     group: Any = main.to_info_dict(click.Context(main, **main.context_settings))
     named = {f"kvs {name}": command for name, command in group["commands"].items()}
+    links = named["kvs link"]["commands"]
+    named |= {f"kvs link {name}": command for name, command in links.items()}
     for name, command in {"kvs": group, **named}.items():
         yield name
         place = count(1)
@@ -287,8 +294,4 @@ def _redis_commands() -> Iterator[str]:
 
 
 if __name__ == "__main__":
-    known = read()
-    found = describe(known)
-    # A new demand on old programs would be a promise otherwise.
-    added = found - set(find_breaks(known, found))
-    FILE.write_text("\n".join(sorted(known | added)) + "\n", "utf-8")
+    FILE.write_text("\n".join(sorted(describe())) + "\n", "utf-8")

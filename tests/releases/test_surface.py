@@ -1,10 +1,12 @@
-"""What a release offers keeps working in every later one."""
+"""A program that follows the last release's manual works, or has an upgrade step."""
 
 from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from .surface import describe, find_breaks, read
+from tests.pages import PROJECT
+
+from .surface import describe, find_breaks, read, unannounced
 
 PROMISED = {
     "kvs get",
@@ -13,20 +15,26 @@ PROMISED = {
     "metric kvs_keys gauge",
 }
 ADVICE = """
-Programs, scripts or dashboards that work with a release would break.  Bring this back;
-"Retire something" in CONTRIBUTING.md says how to replace it.
+Programs that follow the manual of the last release would break.  Bring this back.  Or,
+if users gain by the break, name it in a step under "Upgrade" in CHANGELOG.md.
 """
 
 
 class SurfaceTests(SynchronousTestCase):
-    """Users can update without changing anything of their own."""
+    """Users change nothing of their own that the changelog does not name."""
 
-    def test_releases_keep_their_promises(self) -> None:
-        """All that earlier releases offered is there, and asks for nothing new."""
-        promised = read()
-        broken = find_breaks(promised, describe(promised))
-        if broken:
+    def test_each_break_has_an_upgrade_step(self) -> None:
+        newest = (PROJECT / "CHANGELOG.md").read_text("utf-8").split("\n## ")[1]
+        steps = newest.partition("\n### Upgrade\n")[2].partition("\n### ")[0]
+        if broken := unannounced(find_breaks(read(), describe()), steps):
             self.fail("\n".join(["", *broken, ADVICE]))
+
+    def test_a_step_covers_only_what_it_names(self) -> None:
+        whole = ["kvs why", "kvs why --json optional", "kvs why 1:key required"]
+        whole += ["metric kvs_keys gauge", "metric kvs_keys{db}"]
+        others = ["kvs get --json optional", "metric kvs_keys_total counter"]
+        steps = "- `kvs why` and `kvs_keys` are gone; use `kvs get`, without --json."
+        self.assertEqual(unannounced(whole + others, steps), others)
 
     def test_growth(self) -> None:
         """New things, new options and inputs that become optional break nothing."""

@@ -3,8 +3,7 @@ The methods that ``AsyncClient`` and ``TwistedClient`` share.
 
 Most are written as functions that return a generator of I/O actions (see ``session``).
 Each client turns them into methods that run the actions: coroutines for asyncio,
-Deferreds for Twisted.  Type checkers, ``help`` and the manual show the signatures of
-those methods.
+Deferreds for Twisted.  Type checkers and ``help`` show the signatures of those methods.
 """
 
 from __future__ import annotations

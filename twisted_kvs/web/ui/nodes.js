@@ -163,14 +163,14 @@ function drawNodes() {
 const inMiB = (bytes) => (bytes / 2 ** 20).toLocaleString("en", { maximumFractionDigits: 1 });
 
 function drawOutlook({ compaction, disk, key_patterns: patterns, no_primary_s: noPrimaryS, numbers, removed }) {
-  const blocking = Object.entries(compaction.blocked_since ?? {}).map(([name, since]) =>
+  const blocking = Object.entries(compaction.blocked_since).map(([name, since]) =>
     `Node ${numbers[name]} has blocked compaction for ${span(compaction.blocked_s[name])}, since ${
       new Date(since * 1000).toLocaleString("en", { dateStyle: "medium", timeStyle: "short" })}.`);
-  const fullInS = disk?.full_in_s ?? Infinity;
+  const fullInS = disk.full_in_s ?? Infinity;
   const sentences = isLost || removed ? [] : [
     typeof noPrimaryS === "number" && `This node has had no primary for ${span(noPrimaryS)}: conditional writes fail.`,
-    ...(patterns?.other_patterns ?? []).map((name) => `Node ${numbers[name]} has other key patterns.`),
-    ...(patterns?.libraries_at_risk ?? []).map((name) => `Jobs of ${name} are at risk: kvs status names the missing setting.`),
+    ...patterns.other_patterns.map((name) => `Node ${numbers[name]} has other key patterns.`),
+    ...patterns.libraries_at_risk.map((name) => `Jobs of ${name} are at risk: kvs status names the missing setting.`),
     ...blocking,
     blocking.length && `That costs ${inMiB(compaction.waiting_bytes)}\u00a0MiB so far.`,
     fullInS < (blocking.length ? Infinity : FULL_SOON_S) && `At this rate the disk is full in ${span(fullInS)}.`,
