@@ -19,7 +19,7 @@ from twisted_kvs.web.port.readers import BadInput, WebReader
 
 TIMER = """
 from twisted.internet import reactor
-from twisted_kvs import clock
+from twisted_kvs.runtime import clock
 from twisted_kvs.service.reactor_patches import patch_reactor
 
 now = 5
@@ -63,7 +63,7 @@ assert select.select([reactor.waker], [], [], 0)[0]
 """
 TURNS = """
 from twisted.internet import reactor
-from twisted_kvs import clock
+from twisted_kvs.runtime import clock
 from twisted_kvs.runtime.turn_budget import TURN_BUDGET_S, TurnBudget
 from twisted_kvs.service.reactor_patches import patch_reactor
 

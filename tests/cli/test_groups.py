@@ -10,6 +10,7 @@ from twisted.internet.protocol import ProcessProtocol
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.groups.machines import key_in
+from tests.transfer.foreign_exports import EXPORTS
 from twisted_kvs.cli.demo.children import NodePlan, spawn_with
 
 from .machines import CommandsCase
@@ -73,7 +74,7 @@ class KeyTests(CommandsCase):
 
     def test_other_stores(self) -> None:
         """Keys move from another store, and to Redis."""
-        consul = str(Path(__file__).parent / "exports/consul.json")
+        consul = str(EXPORTS / "consul.json")
         plain, split = self.machine(1), self.machine(4)
         exported = []
         for machine in plain, split:

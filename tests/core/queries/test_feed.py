@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 
-import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -14,7 +13,6 @@ from tests.selection import slow
 from twisted_kvs.core.auth.secrets import Secrets
 from twisted_kvs.core.payload import Checkpoint, PayloadCodec
 from twisted_kvs.core.queries.feed import Feed, FeedPage
-from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Version, visible, winner
 from twisted_kvs.simulation.model.oracle import after
 
@@ -209,22 +207,6 @@ class TrapTests(ReplicaCase):
         b = b.restart(6)
         self.assertEqual(reader.follow(b), {"a/1": b'"v"', "c": b'"v"'})
         self.assertEqual(reader.resets, 2)
-
-    def test_store_of_an_older_program_has_no_graves(self) -> None:
-        """After an update, the feed knows deletions from the floor on."""
-        a, b = self.stations(2)
-        a.put("b", None)
-        settle(a, b)
-        stored = msgspec.structs.replace(a.stored, horizon=None)
-        updated = Replica(
-            name=a.name,
-            reader=a.storage,
-            stored=stored,
-            rng=random.Random(9),
-            graves_min=2,
-        )
-        self.assertNotEqual(updated.durable.floor, {})
-        self.assertEqual(updated.durable.horizon, updated.durable.floor)
 
     def test_replica_that_dropped_its_data_begins_anew(self) -> None:
         """A demoted replica forgets its graves; a promotion brings none back."""

@@ -359,6 +359,13 @@ class UpgradeTests(_Room):
             found = self.query("PRAGMA user_version")
             self.assertEqual(found, [(FORMAT_RELEASED + raised,)])
 
+    def test_the_feed_knows_deletes_from_the_floor_on(self) -> None:
+        """The format has no graves, so a reader from before must start again."""
+        state = self.storage.open()
+        assert state is not None
+        self.assertNotEqual(state.floor, {})
+        self.assertEqual(state.horizon, state.floor)
+
     def test_upgrade_replaces_the_index(self) -> None:
         """The index of keys has the tombstones apart, as in a new store."""
         query = "SELECT count(*) FROM pragma_index_info('version_key')"

@@ -32,6 +32,7 @@ from tests.storage.commits import (
     version,
     without_membership,
 )
+from tests.storage.modelled_store import keep_old_index
 from tests.storage.sqlite.store_case import SqliteCase
 from twisted_kvs.core.causality import Name, make_actor
 from twisted_kvs.core.errors import DiskFull
@@ -41,7 +42,6 @@ from twisted_kvs.storage.api import START, SnapshotLost
 from twisted_kvs.storage.sqlite import store, writing
 from twisted_kvs.storage.sqlite.queries.lookups import SMALL_VALUE_BYTES
 from twisted_kvs.storage.sqlite.store import SqliteStorage
-from twisted_kvs.storage.sqlite.tables import schema
 from twisted_kvs.storage.sqlite.thread import CallersThread, StoreThread
 
 T = TypeVar("T")
@@ -120,7 +120,7 @@ class OldIndexTests(SqliteCase):
     """A store that still has the index of format 6: the disk had no room."""
 
     def setUp(self) -> None:
-        self.patch(schema, "_index_by_liveness", lambda _: None)
+        keep_old_index(self)
         super().setUp()
 
     def test_a_listing_reads_no_further_than_asked(self) -> None:

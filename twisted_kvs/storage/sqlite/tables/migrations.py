@@ -191,7 +191,7 @@ def read_membership(connection: apsw.Connection) -> ViewRecord:
 
 def upgraded(record: Record) -> Record:
     """Return a stored record as this release would have written it."""
-    if record.state.horizon is None:
+    if record.state.horizon is None and record.state.floor:
         # Format 2 has no graves, so the change feed knows no compacted delete.
         state = msgspec.structs.replace(record.state, horizon=record.state.floor)
         record = msgspec.structs.replace(record, state=state)
