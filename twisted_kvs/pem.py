@@ -19,21 +19,31 @@ from .text import decode
 
 FILE_BYTES_MAX = 16 * 2**20
 """Limit for a file; all public CAs together take less than a fiftieth of it."""
-_LINE_END = re.compile(r"[\r\n\ufeff]|(?<=-----)(?=-----BEGIN )")
-"""Also matches where ``cat`` has joined files: a byte order mark, or nothing."""
+_LINE_END = re.compile(r"[\r\n\ufeff]")
+"""``cat`` leaves a byte order mark where it has joined two files."""
+_BOUNDARY = re.compile(r"(-----(?:BEGIN|END) [A-Z0-9 ]+-----)")
 _CERTIFICATE = re.compile(
-    rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL
+    rb"^-----BEGIN CERTIFICATE-----$.+?^-----END CERTIFICATE-----$",
+    re.DOTALL | re.MULTILINE,
 )
 
 
 def normal_pem(content: bytes) -> bytes:
     """
-    Return a PEM file in UTF-8, without indentation and blank lines.
+    Return a PEM file in UTF-8, without comments, indentation and blank lines.
 
-    :raises BadConfiguration: if its encoding is damaged.
+    :raises BadConfiguration: if a part of it has another encoding.
     """
-    lines = filter(None, map(str.strip, _LINE_END.split(decode(content))))
-    return "".join(f"{line}\n" for line in lines).encode(errors="surrogateescape")
+    text = decode(content)
+    if "-\0-\0" in text:
+        raise BadConfiguration(
+            "got a file that is only in part UTF-8; save it as UTF-8"
+        )
+    lines = [line.strip() for line in _LINE_END.split(text)]
+    # A boundary gets a line of its own: it may follow a quote, or the last block's end.
+    parts = (x for line in lines if line[:1] != "#" for x in _BOUNDARY.split(line))
+    normal = "".join(f"{part}\n" for part in map(str.strip, parts) if part)
+    return normal.encode(errors="surrogateescape")
 
 
 def certificates_in(content: bytes) -> list[bytes]:

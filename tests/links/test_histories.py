@@ -90,5 +90,5 @@ class DrawnTests(HistoryCase):
         st.sampled_from(["shop", "office"]),
     )
     def test_an_older_end(self, history: str, nodes: int, seed: int, end: str) -> None:
-        """The calls of 0.8.0 keep these promises, also during an update."""
+        """An end of the last release keeps these promises, also during an update."""
         self.play(history, nodes, nodes, seed, older=end)

@@ -125,7 +125,7 @@ class DiskTests(OutlookCase):
         self.assertApproximates(status.disk.full_in_s, 100_000, 10_000)
         growth = self.value("kvs_store_growth_bytes_per_second")
         self.assertApproximates(growth, 10_000, 1000)
-        self.assertRegex(status_table(status), r"953.7 MiB free, full in \d\d h at")
+        self.assertRegex(status_table(status), r"953.7 MiB free, full in \d\d hours at")
         self.cluster.advance(2 * outage_trends.SAMPLES_MAX)
         self.assertIsNone(self.status().disk.full_in_s)
 

@@ -126,10 +126,13 @@ def parse_office(values: Sequence[str], *, tls: bool | None) -> dict[str, NodeAd
 def read_ca(path: str) -> str:
     """Return the certificates in a file, which shops are to trust."""
     from twisted_kvs.links.link_file import parse_certificates
+    from twisted_kvs.pem import normal_pem
     from twisted_kvs.service.configuration.text_files import read_text
 
     text = read_text(path)
     if "PRIVATE KEY" in text:
         raise BadConfiguration(f"{path} has a private key; expected only certificates")
-    parse_certificates(text)
+    begun = normal_pem(text.encode(errors="replace")).count(b"-----BEGIN CERTIFICATE")
+    if len(parse_certificates(text)) < begun:
+        raise BadConfiguration(f"{path} has a certificate that is cut off")
     return text

@@ -128,6 +128,7 @@ class RedisTls(NamedTuple):
         :raises BadRequest: if a certificate or key file cannot be used.
         """
         from twisted_kvs.client.connections.tls import tls_context
+        from twisted_kvs.pem import for_openssl
 
         try:
             context = tls_context(self.ca, shared=False)
@@ -136,8 +137,12 @@ class RedisTls(NamedTuple):
         context.check_hostname = not self.any_name
         try:
             if self.cert:
-                # Pass an empty password, or OpenSSL would ask on the terminal.
-                context.load_cert_chain(self.cert, self.key, password="")
+                with (
+                    for_openssl(self.cert) as chain,
+                    for_openssl(self.key or self.cert) as key,
+                ):
+                    # Pass an empty password, or OpenSSL would ask on the terminal.
+                    context.load_cert_chain(chain, key, password="")
         except OSError:
             raise BadRequest(
                 "--redis-cert and --redis-key: expected a certificate and its key, as "

@@ -57,7 +57,7 @@ class AddTests(SynchronousTestCase):
         )
 
     def test_placeholder_without_as(self) -> None:
-        """The name means what it has meant in 0.8.0, and there is a warning."""
+        """The name is taken literally, and there is a warning."""
         added = self.add("--pull {shop}:a")
         self.assertEqual(parse_link_file(added.stdout).rules.pull, ("{shop}:a",))
         self.assertIn("is taken literally", added.stderr)

@@ -47,7 +47,7 @@ class WireOptionsTests(SynchronousTestCase):
         self.assertEqual(from_wire(WireOptions()), NO_OPTIONS)
 
     def test_groups_do_not_show_on_the_wire(self) -> None:
-        """A node of 0.8.0 gets the flat map that it would send itself."""
+        """A node of the last release gets the flat map that it would send itself."""
         options = RequestOptions(
             id="7",
             placement=Placement(ordered=True, site="eu"),

@@ -164,7 +164,7 @@ class WaitingTests(ReplacedCase):
         self.assert_shows(self.old[-1:])
 
     def test_release_reads_them_as_removed(self) -> None:
-        """Release 0.8.0 leaves out the dots in ``replaced``, so a rollback works."""
+        """The last release leaves out the dots in ``replaced``, so a rollback works."""
         with closing(apsw.Connection(str(self.path / "kvs.sqlite"))) as connection:
             query = (
                 "SELECT count(*) FROM version WHERE length(value) AND dot %s replaced"

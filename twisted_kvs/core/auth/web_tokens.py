@@ -67,10 +67,11 @@ def verified_claims(
 def _verified_parts(text: bytes, secrets: Sequence[bytes] | None) -> dict[str, Any]:
     options: jwt.types.SigOptions = {"verify_signature": secrets is not None}
     if len(text) <= TOKEN_BYTES_MAX and not text.endswith(b"="):
-        for secret in [NO_SECRET] if secrets is None else secrets:
-            key = jwt.Key.from_secret(secret, _ALGORITHM)
-            with suppress(jwt.InvalidTokenError):
-                return jwt.api_jws.decode_complete(text, key, options=options)
+        with suppress(jwt.InvalidTokenError):  # No other secret would change that.
+            for secret in [NO_SECRET] if secrets is None else secrets:
+                key = jwt.Key.from_secret(secret, _ALGORITHM)
+                with suppress(jwt.InvalidSignatureError):
+                    return jwt.api_jws.decode_complete(text, key, options=options)
     raise Unauthorized(
         "the token is invalid: no line of this node's auth file has signed it with "
         f"{_ALGORITHM}"

@@ -192,9 +192,8 @@ class Office:
 
     async def _answer_report(self, shop: Shop, report: Report) -> Reported:
         answer = await self._end(shop, report).ask(report)
-        if not report.at:
+        if report.is_outdated:
             # Refuse an outdated shop only now, so that ``kvs link ls`` has its report.
-            # ``can_check`` is no such sign: it may be about this end before its update.
             raise Unauthorized(OUTDATED)
         refusals = {one.rule: shop.refusal(one.rule) for one in report.rules}
         pauses = {one.rule: one for one in answer.pauses}

@@ -473,6 +473,7 @@ class Link:
         began = world.now()
         answer = await end.ask(report)
         if answer.protocol < PROTOCOL_MIN:
+            await self._keep_token(answer)  # The update may come after its expiry.
             raise PeerError(OUTDATED_OFFICE)
         self._hear(end, report, answer)
         if end is self.office:
@@ -489,13 +490,17 @@ class Link:
             if transfer.hides_target and transfer.first_hold_id in self._choices:
                 with suppress(KVSError):  # Do not wait for the line, as the rule does.
                     await self.follower.claim(transfer.rule)
+        await self._keep_token(answer)
+
+    async def _keep_token(self, answer: Reported) -> None:
         if answer.token:
             with suppress(KVSError):  # The next answer repeats the token.
                 await self.on_token(answer.token)
 
     def _report_for(self, end: End, rules: list[RuleStatus], setup_id: str) -> Report:
         is_shop = end is self.shop
-        if is_back := not is_shop and bool(self._outage):
+        # An outdated head office gets the rules as cut, so that it shows the reason.
+        if is_back := not is_shop and self._outage not in ("", OUTDATED_OFFICE):
             # Report the outage as past: if this report arrives, the line is back.
             rules = [replace(status, state="behind", reason="") for status in rules]
             self._untold_reason = Reason(self._outage[:TEXT_MAX], self._time())

@@ -136,8 +136,6 @@ class Configuration:
     """The node's TLS files; None: all connections are in plain text."""
     auth_file: str | None
     """Absolute path of the file that signs access tokens; None: clients need none."""
-    """Whether a cluster that never had an auth file may run without access tokens until
-    it gets one."""
     origins: tuple[str, ...]
     """The CORS origins whose pages may use the node; ``*``: all."""
     drain_s: float
