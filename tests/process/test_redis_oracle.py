@@ -46,7 +46,7 @@ _LAST = (
 REFERENCE = Path(__file__).parents[2] / "docs/reference/redis-compatibility.md"
 _NO_SHORTCUTS = "from twisted_kvs.requests import door; door.SHORTCUTS = False\n"
 _ALL_LONG = """
-from twisted_kvs.cluster import slices
+from twisted_kvs.runtime import slices
 from twisted_kvs.commands import meter
 from twisted_kvs.requests.write import long_writes
 meter.SHORT_US_MAX, slices.SLICE_S, slices.LOOK_US, long_writes.APPLIED_MAX = 1, 0, 1, 2

@@ -254,8 +254,7 @@ class UpdateTests(ReleasedCase):
         self.assert_release_refuses(second)
         kept = second.data.rename(second.data.with_name("kept"))
         self.start_released(second)
-        # Without data it begins with its oldest version.
-        refusal = f"{second.name} uses protocol version {PROTOCOL_MIN - 1}"
+        refusal = f"{second.name} speaks protocol version {PROTOCOL_MIN}, but"
         wait_until("the old program is refused", lambda: refusal in first.log_text)
         wait_until(
             "it does not count as alive",
