@@ -10,7 +10,7 @@ import tempfile
 from pathlib import Path
 from unittest import SkipTest
 
-from tests.process.asking import delete, put
+from tests.process.asking import delete, put, status
 from tests.process.harness import start_all, wait_serving, wait_until
 from twisted_kvs.storage.sqlite.reserve import BALLAST_FILE, DISK_DIVISOR
 
@@ -47,6 +47,15 @@ class _ImageCase(WayOutCase):
                         pass
                 subprocess.run(["sync", "-f", self.disk], check=True)
 
+    def fill_until_full(self) -> None:
+        """Take also what a checkpoint frees, which can be enough for writes."""
+
+        def is_full() -> bool:
+            self.fill()
+            return bool(status(self.names[0])["disk_full"])
+
+        wait_until("the disk is full", is_full, within_s=60)
+
     def begin_with_keys(self, **settings: str) -> None:
         self.begin(1, **settings)
         for n in range(KEYS):
@@ -64,8 +73,7 @@ class _ImageCase(WayOutCase):
         """Deletes work while the node runs, and after each kind of stop."""
         self.begin_with_keys()
         [node] = self.nodes
-        self.fill()
-        self.wait_for(is_full=True)
+        self.fill_until_full()
         self.assert_deletes(range(10))
         for first, end in (10, node.kill), (20, node.stop):
             end()
@@ -84,8 +92,7 @@ class _ImageCase(WayOutCase):
         """
         self.begin_with_keys()
         [node] = self.nodes
-        self.fill()
-        self.wait_for(is_full=True)
+        self.fill_until_full()
         [ballast], [log] = self.disk.rglob(BALLAST_FILE), self.disk.rglob("*-wal")
         wait_until("a checkpoint", lambda: log.stat().st_size < 2**20, within_s=60)
         node.pause()
@@ -128,8 +135,7 @@ class _ImageCase(WayOutCase):
         self.node(name, K="1", VIEW=name, KVS_DATA_DIR=data, KVS_GROUPS="2")
         self.restart()
         wait_until("ballasts", lambda: len([*self.disk.rglob(BALLAST_FILE)]) == 2)
-        self.fill()
-        self.wait_for(is_full=True)
+        self.fill_until_full()
         for n in range(KEYS):
             self.assertEqual(delete(name, f"k{n}").status, 200)
 
