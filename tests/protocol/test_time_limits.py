@@ -20,7 +20,6 @@ from twisted_kvs.commands import meter
 from twisted_kvs.core.errors import Unanswered
 from twisted_kvs.core.messages.peer import Refused
 from twisted_kvs.requests.request import KeyRequest
-from twisted_kvs.requests.routing.forwarding import Forwarder
 from twisted_kvs.simulation.world.redis_client import (
     RefusedCommand,
     SimulatedRedisClient,
@@ -83,7 +82,6 @@ class ReplyTimeTests(FailoverCase):
 
         late: Deferred[None] = deferLater(clock, 0.8)
         self.patch(self.node(3).requests.routing.forwarder, "ready", lambda: late)
-        self.patch(Forwarder, "is_ready", False)
         self.patch(
             self.node(self.first).requests.writing.replica_writes, "execute", execute
         )
@@ -118,17 +116,6 @@ class SentBackTests(FailoverCase):
     def test_one_wait_for_a_primary(self) -> None:
         """Reads that are sent again alone do not wait for a primary a second time."""
         self.assert_shared_reads_in_time()
-
-    def test_a_later_wait(self) -> None:
-        """The wait of another client does not make the node forget the earlier one."""
-        began, policy = (
-            self.cluster.clock.seconds(),
-            self.node(1).requests.routing.policy,
-        )
-        self.assert_shared_reads_in_time()
-        self.connect(1).send("GET", "a")
-        self.cluster.advance(0.1)
-        self.assertGreater(policy.waited_s("", began), 0.6)
 
     def test_one_pull(self) -> None:
         """

@@ -240,16 +240,6 @@ class NotPrimary(NotServing):
 
     code = "not_primary"
 
-    def __init__(
-        self, message: str, queued_s: float = 0.0, *, at: int | None = None
-    ) -> None:
-        """
-        :param queued_s: how long the write had waited because this node was busy; a
-            Redis request gets that much more time for its retry.
-        """
-        super().__init__(message, at=at)
-        self.queued_s = queued_s
-
 
 class NoMajority(NotServing):
     """

@@ -8,20 +8,17 @@ that asks for more time, and one that may lack writes because all disks fail.
 
 from __future__ import annotations
 
-import msgspec
 from attrs import define
+from msgspec.structs import replace
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.messages.requests import Operation
 from twisted_kvs.core.messages.results import Result
-from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.replication.own_standing import OwnStanding
+from twisted_kvs.requests.budget import Budget
 from twisted_kvs.requests.read.at_replica import ReplicaReads
 from twisted_kvs.requests.read.sick_disks import SickDisks
 from twisted_kvs.requests.request import KeyRequest
-from twisted_kvs.requests.routing.forwarding import Forwarder
-from twisted_kvs.requests.routing.policy import RoutingPolicy
 from twisted_kvs.requests.routing.router import Router
 from twisted_kvs.runtime.environment import Runtime
 
@@ -31,27 +28,24 @@ class RoutedReads:
     """Hands a client's read to the router, and repeats it if that is needed."""
 
     _runtime: Runtime
-    _replica: Replica
-    _standing: OwnStanding
     _router: Router
-    _policy: RoutingPolicy
-    _forwarder: Forwarder
     _sick_disks: SickDisks
     _replica_reads: ReplicaReads
 
     async def answer(
-        self, request: KeyRequest, replicas: list[Name] | None = None
+        self, request: KeyRequest, budget: Budget, replicas: list[Name] | None = None
     ) -> Result:
         """
         Return the result of a read, from the first node that can answer it.
 
         :param replicas: the replicas to try first, for a GET that has left its batch.
         """
-        return await self._router.answer(request, self._replica_reads.read, replicas)
+        read_here = self._replica_reads.read
+        return await self._router.answer(request, budget, read_here, replicas)
 
-    async def answer_newest(self, request: KeyRequest) -> Result:
+    async def answer_newest(self, request: KeyRequest, budget: Budget) -> Result:
         """Route a read, and repeat that of a Redis client if all disks fail."""
-        result = await self.answer(request)
+        result = await self.answer(request, budget)
         options, disks = request.options, self._sick_disks
         shows_data = options.steps or request.operation is Operation.KEYS
         is_plain = request.waits and shows_data and not options.placement.majority
@@ -59,9 +53,9 @@ class RoutedReads:
             return await disks.read_newest(request, result, self._replica_reads.read)
         return result
 
-    async def query(self, request: KeyRequest) -> Result:
+    async def query(self, request: KeyRequest, budget: Budget) -> Result:
         """Route read-only steps, and repeat them if they need more time."""
-        result = await self.answer_newest(request)
+        result = await self.answer_newest(request, budget)
         if not result.needs_more_time:
             return result
         if request.options.placement.majority:
@@ -69,21 +63,10 @@ class RoutedReads:
         # The commands read too much for the usual time limit, so repeat them with a
         # longer one.  Otherwise the replica would look dead, and a proxy would answer
         # that the keys have no values.
-        request = msgspec.structs.replace(
+        request = replace(
             request,
             options=request.options.for_patient_read(),
             payload=result.payload,
             deadline=self._runtime.now() + self._runtime.settings.request_s,
         )
-        lacks = self._replica.lacks(request.key, result.payload.vector)
-        if self._standing.serves and not lacks:
-            return await self._replica_reads.read(request)
-        # Ask the primary first: a large value may reach the other replicas too late.
-        primary = self._policy.find_primary(request.options.placement.site)
-        names = sorted(self._forwarder.targets(), key=lambda name: name != primary)
-        try:
-            return await self._forwarder.read_large(request, names)
-        except Overloaded:
-            if not self._standing.serves:
-                raise
-        return await self._replica_reads.read(request)
+        return await self._router.read_large(request, budget, self._replica_reads.read)

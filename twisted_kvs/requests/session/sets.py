@@ -22,6 +22,7 @@ from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.options import Placement, RequestOptions
 from twisted_kvs.core.messages.requests import Operation, Write
 from twisted_kvs.core.messages.results import Result
+from twisted_kvs.requests.budget import Budget
 from twisted_kvs.requests.door import Door
 from twisted_kvs.requests.early_answers.settling import Settler, Terms
 from twisted_kvs.requests.in_flight import InFlight
@@ -98,7 +99,11 @@ class SessionSets:
         self._local_sets.add(self._sites.own, part)
 
     def _write(
-        self, site: str, writes: Sequence[Write], client_left: HasLeft
+        self,
+        site: str,
+        writes: Sequence[Write],
+        client_left: HasLeft,
+        budget: Budget | None = None,
     ) -> Deferred[list[Reply]]:
         """Make one request of SETs, all or none; the last one of each key counts."""
         last = tuple({write.key: write for write in writes}.values())
@@ -112,6 +117,7 @@ class SessionSets:
             self._past.payload,
             terms.add_to(RequestOptions(placement=placement)),
             waits=True,
+            budget=budget,
             client_left=client_left,
         )
         return writing.addCallback(self._written, terms, len(writes))

@@ -42,6 +42,7 @@ from twisted.python.failure import Failure
 from twisted_kvs.commands.replies import Reply
 from twisted_kvs.core.errors import CapReached, ScriptBusy, ValueDamaged
 from twisted_kvs.core.messages.requests import WRITES_MAX
+from twisted_kvs.requests.budget import Budget
 from twisted_kvs.requests.request import ClientLeft
 from twisted_kvs.requests.steps.sending import SHARED_BYTES_MAX
 from twisted_kvs.requests.write.coalescer import LONG_WAIT_S, WriteCoalescer
@@ -78,6 +79,8 @@ class Part(Struct, Generic[_Item]):
     """The bytes of its values."""
     has_left: HasLeft
     done: Done
+    budget: Budget | None = None
+    """None for SETs, which are never sent back: their request begins a budget."""
 
 
 class _Request(Struct, Generic[_Item]):
@@ -101,14 +104,13 @@ class SharedRequests(Generic[_Route, _Item]):
     _postpone: Callable[[Callable[[], None]], bool]
     """Arranges a call at the end of the turn; returns False if no other clients are
     worth waiting for."""
-    _send: Callable[[_Route, list[_Item], HasLeft], Deferred[list[Reply]]]
+    _send: Callable[
+        [_Route, list[_Item], HasLeft, Budget | None], Deferred[list[Reply]]
+    ]
     """Makes a request, and returns an outcome for each item that has run. They run in
     their order, at least the first."""
     _is_eager: bool = False
     """Whether parts may be sent alone while few clients are active."""
-    _again: Callable[[_Route, float], _Route] = lambda route, _: route
-    """Returns the route for the parts that a request has left over, given the time at
-    which that request began."""
 
     def __attrs_post_init__(self) -> None:
         self._unshared_left = 0
@@ -176,8 +178,14 @@ class SharedRequests(Generic[_Route, _Item]):
         def any_has_left() -> bool:
             return any(part.has_left() for part in parts)
 
+        def charge_parts() -> None:
+            if budget is not None:
+                for own in budgets:
+                    own.take_over(budget)
+
         def answered(outcomes: list[Reply]) -> None:
             end, finished = 0, []
+            charge_parts()
             for part in parts:
                 start, end = end, end + len(part.items)
                 if replies := outcomes[start:end]:
@@ -186,21 +194,23 @@ class SharedRequests(Generic[_Route, _Item]):
             # are queued at the primary before the next commands of the answered
             # clients.
             if remaining := parts[len(finished) :]:
-                self._resend(self._again(route, began), remaining, len(finished))
+                self._resend(route, remaining, len(finished))
             for done, replies in finished:
                 done(replies)
 
         def failed(failure: Failure) -> None:
             if len(parts) > 1 and failure.check(*_ERRORS_OF_ONE_CLIENT):
                 # Nothing has run, and one client may have caused the error alone.
+                charge_parts()
                 self._resend(route, parts, 1)
                 return
             for part in parts:
                 part.done(failure)
 
         items = [item for part in parts for item in part.items]
-        began = self._now()
-        sending = maybeDeferred(self._send, route, items, any_has_left)
+        budgets = [part.budget for part in parts if part.budget is not None]
+        budget = Budget.least(budgets) if budgets else None
+        sending = maybeDeferred(self._send, route, items, any_has_left, budget)
         sending.addCallbacks(answered, failed)
 
 

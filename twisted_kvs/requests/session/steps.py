@@ -21,6 +21,7 @@ from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.messages.forwards import DirectAnswer
 from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.core.messages.results import Replied, WriteOutcome
+from twisted_kvs.requests.budget import Budget
 from twisted_kvs.requests.door import Door
 from twisted_kvs.requests.in_flight import InFlight
 from twisted_kvs.requests.read_state import DECLINED, Declined
@@ -76,11 +77,10 @@ class SessionSteps:
             postpone=partial(postpone_always, runtime, self._coalescer),
             send=self._send,
             is_eager=not self._writes_wait_for_commit,
-            again=self._step_routes.again,
         )
 
     def send(
-        self, batch: StepBatch, routing: Routing, has_left: HasLeft
+        self, batch: StepBatch, routing: Routing, budget: Budget, has_left: HasLeft
     ) -> Deferred[list[Reply]]:
         """
         Send one client's steps, which run in their order, at least the first one.
@@ -106,21 +106,30 @@ class SessionSteps:
             or not self._door.has_shortcuts
             or (not should_share and self._steps.sends_alone(routing))
         ):
-            return self._send(routing, batch.plans, has_left)
+            return self._send(routing, batch.plans, has_left, budget)
         outcomes: Deferred[list[Reply]] = Deferred()
         # A Deferred takes a failure for a result, too.
         done = cast(Done, outcomes.callback)
         self._steps.add(
-            routing, Part(batch.plans, batch.keys, batch.size, has_left, done)
+            routing, Part(batch.plans, batch.keys, batch.size, has_left, done, budget)
         )
         return outcomes
 
     def _send(
-        self, routing: Routing, plans: Sequence[StepPlan], client_left: HasLeft
+        self,
+        routing: Routing,
+        plans: Sequence[StepPlan],
+        client_left: HasLeft,
+        budget: Budget | None,
     ) -> Deferred[list[Reply]]:
         def request() -> Deferred[list[Reply]]:
             return self._step_requests.request(
-                plans, routing, self._past.payload, client_left, needs_commit=False
+                plans,
+                routing,
+                self._past.payload,
+                client_left,
+                budget=budget,
+                needs_commit=False,
             ).addCallback(self.outcomes)
 
         def answered(answer: DirectAnswer | Declined) -> None:

@@ -20,6 +20,7 @@ from twisted_kvs.core.messages.options import WHOLE_CLUSTER, RequestOptions
 from twisted_kvs.core.messages.requests import StepKind, Write
 from twisted_kvs.core.messages.results import Replied, Result, WriteOutcome
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.requests.budget import Budget
 from twisted_kvs.requests.queues.confirmations import OnReplySent
 from twisted_kvs.requests.routing.forwarding import Forwarder
 from twisted_kvs.requests.site_rules import SiteRules
@@ -37,9 +38,10 @@ class _HttpClient:
     past: Payload
     result: Result | None = None
     settle: OnReplySent | None = None
-    waits = False
 
-    def send(self, batch: StepBatch, routing: Routing) -> Deferred[list[Reply]]:
+    def send(
+        self, batch: StepBatch, routing: Routing, budget: Budget
+    ) -> Deferred[list[Reply]]:
         return self.request(routing, self.past).addCallback(self._store_result)
 
     def _store_result(self, result: Result) -> list[Reply]:
@@ -81,7 +83,7 @@ class HttpSteps:
         :param conditions: checks that write nothing; ``at`` of a rejection names one.
         :returns: the result; if it has pops, also the callback that confirms them.
         """
-        until = self._runtime.now() + self._runtime.settings.request_s
+        budget = Budget.begin(self._runtime.settings, self._runtime.now(), waits=False)
         await self._forwarder.ready()
         checked = {write.key for write in conditions}
         others = [key for key in dict.fromkeys(plan.keys) if key not in checked]
@@ -98,11 +100,17 @@ class HttpSteps:
 
         def request(routing: Routing, past: Payload) -> Deferred[Result]:
             sending = self._step_sender.send(
-                others, routing, past, options, conditions=conditions, until=until
+                [plan],
+                routing,
+                budget,
+                past,
+                options,
+                keys=others,
+                conditions=conditions,
             )
             return sending.addCallback(self._step_sender.learn_reads)
 
         client = _HttpClient(request, payload)
-        await self._steps.run(client, StepBatch.of(plan), routing)
+        await self._steps.run(client, StepBatch.of(plan), routing, budget)
         assert client.result is not None
         return client.result, client.settle

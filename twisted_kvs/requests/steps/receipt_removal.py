@@ -20,6 +20,7 @@ from twisted_kvs.core.messages.requests import Operation, StepKind
 from twisted_kvs.core.messages.results import Result
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.requests.budget import Budget
 from twisted_kvs.requests.early_answers.settling import Settler
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.requests.routing.forwarding import Forwarder
@@ -45,19 +46,16 @@ class ReceiptRemover:
 
         :param pops: returns a payload that covers the pops; it may grow meanwhile.
         """
-        limit_s = self._runtime.settings.request_s
-        options = RequestOptions(
-            steps=(plan_own(CONFIRM, receipts, self._runtime.settings).step,)
-        )
+        runtime, settings = self._runtime, self._runtime.settings
+        limit_s, plan = settings.request_s, plan_own(CONFIRM, receipts, settings)
+        options = RequestOptions(steps=(plan.step,))
         seen = self._settler.seen()
 
         # Bypass ``StepRequests``, whose barriers would wait for other writes.
         def send() -> Deferred[Result]:
-            until, past = self._runtime.now() + limit_s, pops()
             routing = Routing(needs=StepKind.WRITES, ordered=True)
-            return self._step_sender.send(
-                (), routing, past, options, until=until, waits=True
-            )
+            budget = Budget.begin(settings, runtime.now(), waits=True)
+            return self._step_sender.send([plan], routing, budget, pops(), options)
 
         with suppress(Removed):
             await self._forwarder.ready()
@@ -68,7 +66,7 @@ class ReceiptRemover:
             keys=(),
             options=options,
             payload=pops(),
-            deadline=self._runtime.now() + limit_s,
+            deadline=runtime.now() + limit_s,
         )
         # Ask the primary first: only it has the receipts that it has not committed yet.
         primary = self._primary_order.first

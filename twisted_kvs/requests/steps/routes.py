@@ -8,14 +8,11 @@ Rules: R30, one order for Redis clients; R59, shared requests.
 from __future__ import annotations
 
 from attrs import define
-from msgspec.structs import replace
 
 from twisted_kvs.cluster.sites import Sites
 from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.door import Door
-from twisted_kvs.requests.routing.policy import RoutingPolicy
-from twisted_kvs.runtime.environment import Runtime
 
 from .sending import Routing
 
@@ -24,11 +21,9 @@ from .sending import Routing
 class StepRoutes:
     """Answers questions about a ``Routing``, from the present state of the cluster."""
 
-    _runtime: Runtime
     _primary_order: PrimaryOrder
     _door: Door
     _sites: Sites
-    _policy: RoutingPolicy
 
     def goes_elsewhere(self, routing: Routing) -> bool:
         """Return whether steps with this routing will probably go to another node."""
@@ -45,18 +40,3 @@ class StepRoutes:
         answers, so the request will probably not be refused.
         """
         return self._primary_order.of(self._sites.own).has_primary
-
-    def again(self, routing: Routing, began: float) -> Routing:
-        """
-        Return the routing for steps that a replica has sent back without running them.
-
-        The client must not wait twice for the same thing.  So the next request asks for
-        no pull from the members, which the replica has just made, and its time limit is
-        shorter by the time spent waiting for a primary.
-
-        :param began: when the earlier request began.
-        """
-        waited_s = routing.waited_s + self._policy.waited_s(routing.site, began)
-        # Leave the time in which another replica can answer.
-        waited_s = min(waited_s, self._runtime.settings.handover_s)
-        return replace(routing, recent=False, waited_s=waited_s)

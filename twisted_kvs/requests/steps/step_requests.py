@@ -40,6 +40,7 @@ from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.messages.options import LinkOptions, RequestOptions
 from twisted_kvs.core.messages.results import Rejected, Replied, Result, WriteOutcome
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.requests.budget import Budget
 from twisted_kvs.requests.early_answers.settling import Settler, Terms
 from twisted_kvs.requests.routing.forwarding import Forwarder
 from twisted_kvs.runtime.environment import Runtime
@@ -66,6 +67,7 @@ class StepRequests:
         payload: Payload,
         client_left: Callable[[], bool] | None = None,
         *,
+        budget: Budget | None = None,
         needs_commit: bool = True,
     ) -> Deferred[Replied | WriteOutcome]:
         """
@@ -74,46 +76,54 @@ class StepRequests:
         :param plans: the steps.  If there are several, they write at most
             ``WRITES_MAX`` keys.
         :param client_left: returns whether one of their clients may have given up.
+        :param budget: by default a new one, of a client that waits.
         :param needs_commit: whether the answer may show only durable writes.
         :raises KVSError: if nothing was written.  ``Unanswered`` means that the steps
             may have run.
         """
-        is_local = routing.site == self._sites.own
+        is_local, runtime = routing.site == self._sites.own, self._runtime
+        if budget is None:
+            budget = Budget.begin(runtime.settings, runtime.now(), waits=True)
         terms = self._settler.terms_for_steps(
             site=routing.site,
             ordered=routing.ordered,
             needs_commit=needs_commit or routing.majority,
         )
 
-        def send(payload: Payload, began: float) -> Deferred[Replied | WriteOutcome]:
+        def send(payload: Payload) -> Deferred[Replied | WriteOutcome]:
+            pulls = routing.recent and not budget.has_pulled
             options = RequestOptions(
                 steps=self._step_sender.steps_of(plans, routing),
-                max_staleness_s=0.0 if routing.recent else None,
+                max_staleness_s=0.0 if pulls else None,
                 link=LinkOptions(is_owner=routing.is_owner),
             )
             return self._step_sender.send(
-                _named_keys(plans),
+                plans,
                 routing,
+                budget,
                 payload,
                 terms.add_to(options),
-                until=began + self._runtime.settings.request_s - routing.waited_s,
-                waits=True,
+                keys=_named_keys(plans),
                 client_left=client_left,
-            ).addCallback(self._answered, terms)
+            ).addCallback(self._answered, terms, budget)
 
         if terms.must_wait() or not (is_local and self._forwarder.is_ready):
-            return ensureDeferred(self._after_waits(send, payload, terms, is_local))
+            return ensureDeferred(
+                self._after_waits(send, payload, terms, budget, is_local=is_local)
+            )
         # Avoid a coroutine, which would add a tenth to the cost of a step.
         try:
-            return send(payload, self._runtime.now())
+            return send(payload)
         except Exception:
             return fail()
 
     async def _after_waits(
         self,
-        send: Callable[[Payload, float], Deferred[Replied | WriteOutcome]],
+        send: Callable[[Payload], Deferred[Replied | WriteOutcome]],
         payload: Payload,
         terms: Terms,
+        budget: Budget,
+        *,
         is_local: bool,
     ) -> Replied | WriteOutcome:
         payload = await self._settler.prepare(terms, payload)
@@ -124,14 +134,18 @@ class StepRequests:
         began = self._runtime.now()
         # A node that has just started learns meanwhile which replica is the primary.
         await self._forwarder.ready()
-        result = await send(payload, began)
+        budget.spend(min(self._runtime.now() - began, self._runtime.settings.request_s))
+        result = await send(payload)
         if not is_local:
             # Fetch the writes before the reply.  After it, all Redis clients of this
             # node would wait for them.
             await self._barriers.bring_to_site(result.payload)
         return result
 
-    def _answered(self, result: Result, terms: Terms) -> Replied | WriteOutcome:
+    def _answered(
+        self, result: Result, terms: Terms, budget: Budget
+    ) -> Replied | WriteOutcome:
+        budget.has_pulled = True
         self._settler.learn(result, terms)
         if isinstance(result, Rejected):
             raise result.error

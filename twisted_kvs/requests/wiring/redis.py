@@ -54,7 +54,7 @@ class RedisParts(Parts):
         sites = members.sites
         self.barriers = Barriers(runtime, sites, reading.reads)
         self.resender = StepResender(
-            runtime, writing.writes, self.barriers, reading.settler, routing.policy
+            runtime, writing.writes, self.barriers, reading.settler
         )
         self.step_sender = StepSender(
             runtime,
@@ -63,11 +63,9 @@ class RedisParts(Parts):
             self.advice,
             reading.reads,
             writing.writes,
-            self.resender,
+            self.resender.finish,
         )
-        self.step_routes = StepRoutes(
-            runtime, replication.primary_order, local.door, sites, routing.policy
-        )
+        self.step_routes = StepRoutes(replication.primary_order, local.door, sites)
         self.step_requests = StepRequests(
             runtime,
             sites,
@@ -96,7 +94,7 @@ class RedisParts(Parts):
         local.unsettled.call_when_lost(self.confirmations.remember_orphans)
 
         # Clients' steps, and the node's own.
-        self.steps = StepRunner(runtime, self.step_routes, self.confirmations)
+        self.steps = StepRunner(runtime, self.confirmations)
         self.http_steps = HttpSteps(
             runtime,
             sites,

@@ -12,7 +12,6 @@ from attrs import define
 from twisted.internet.task import deferLater
 
 from twisted_kvs.commands.meter import RunLong
-from twisted_kvs.core.errors import NotPrimary
 from twisted_kvs.core.messages.results import Rejected, Result
 from twisted_kvs.core.pages.tree import NotReady
 from twisted_kvs.requests.freshness.catch_up_check import CatchUpCheck
@@ -60,12 +59,10 @@ class ReplicaWrites:
             executing = self._coalescer.execute(request)
             # Set a timeout: the request has used some of its time, or was forwarded
             # with a short limit.
-            began = runtime.now()
-            limit_s = max(request.limit - began, 0) + runtime.settings.push_ack_s
+            left_s = max(request.limit - runtime.now(), 0)
+            limit_s = left_s + runtime.settings.push_ack_s
             try:
                 return await executing.addTimeout(limit_s, runtime.clock, as_slow_disk)
-            except NotPrimary as error:
-                raise NotPrimary(str(error), runtime.now() - began) from None
             except RunLong:
                 return await self._long_writes.execute(request)
             except NotReady:

@@ -103,7 +103,7 @@ class LongCommands:
             self._replica,
             self._primary_order.of(request.options.placement.site),
         )
-        began, term = self._runtime.now(), order.term
+        term = order.term
         writers, cuts = replica.writers, replica.cuts.known
         cluster = self._primary_order
         cluster_term = cluster.term if cluster.is_primary else None
@@ -117,7 +117,7 @@ class LongCommands:
                 request.needs_primary and not (order.is_primary and order.term == term)
             ):
                 why = f"{self._runtime.me} is not the primary any more"
-                raise Interrupted(NotPrimary(why, self._runtime.now() - began))
+                raise Interrupted(NotPrimary(why))
             if replica.writers is not writers or replica.cuts.known != cuts:
                 raise MustRestart
             # Restart if this node was also the cluster's primary when the step began,

@@ -40,6 +40,7 @@ from twisted_kvs.core.errors import (
 )
 from twisted_kvs.core.messages.requests import StepKind, Wait
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.requests.budget import Budget
 from twisted_kvs.requests.queues.confirmations import OnReplySent
 from twisted_kvs.requests.request import ClientLeft
 from twisted_kvs.requests.steps.sending import Routing, StepBatch
@@ -220,15 +221,16 @@ class BlockingCommand:
 
     # The next members implement ``StepClient``.
 
-    waits = True
-
     @property
     def past(self) -> Payload:
         return self._client.past
 
-    def send(self, batch: StepBatch, routing: Routing) -> Deferred[list[Reply]]:
+    def send(
+        self, batch: StepBatch, routing: Routing, budget: Budget
+    ) -> Deferred[list[Reply]]:
         # Send even if the client has left: the last try takes it out of the queue.
-        return self._client.shared.session.steps.send(batch, routing, lambda: False)
+        steps = self._client.shared.session.steps
+        return steps.send(batch, routing, budget, lambda: False)
 
     def takes_pops(self) -> bool:
         self._client.token()  # Check the access token again; it may expire.

@@ -35,6 +35,7 @@ from twisted_kvs.core.messages.results import Watched, WriteOutcome
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.versions import etag
 from twisted_kvs.node_api import NodeApi
+from twisted_kvs.requests.budget import Budget
 from twisted_kvs.requests.request import ClientLeft
 from twisted_kvs.requests.session.parts import RedisSession
 from twisted_kvs.requests.steps.sending import Routing, StepBatch
@@ -182,6 +183,7 @@ class Tracking:
         tracker: Tracker,
         batch: StepBatch,
         routing: Routing,
+        budget: Budget,
         has_left: Callable[[], bool],
     ) -> list[Reply]:
         """
@@ -205,7 +207,9 @@ class Tracking:
             raise ClientLeft
         # Do not share a request with other clients: one version would then hold the
         # writes of several clients, and NOLOOP could not tell them apart.
-        result = await self._node.step_requests.request(plans, routing, past, left)
+        result = await self._node.step_requests.request(
+            plans, routing, past, left, budget=budget
+        )
         pending = session.steps.outcomes(result)
         outcomes = pending if isinstance(pending, list) else await pending
         if tracker.noloop and overwrites and isinstance(result, WriteOutcome):
