@@ -97,9 +97,7 @@ class BulkSealTests(CappedCase):
             self.assertCountEqual(told(line), [f"{key} expired" for key in KEYS])
 
     def test_watch(self) -> None:
-        """
-        WATCH notices a key that has come and gone for as long as with a stored seal.
-        """
+        """WATCH notices a key that has come and gone while the bulk seal is stored."""
         self.begin()
         watcher = self.connect().ask
         watcher("WATCH", "brief")

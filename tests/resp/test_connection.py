@@ -222,7 +222,7 @@ class LimitTests(OneNodeCase):
             self.assert_replies(("MULTI", "OK"), *[(command, "QUEUED")] * 33)
             self.assert_refused(self.ask("EXEC"), "the limit for what one")
         self.assertEqual(self.ask("EXISTS", "b"), 0)
-        parts = [("GET a", "QUEUED"), ("DBSIZE", "QUEUED")] * 40
+        parts = [("GET a", "QUEUED"), ("FUNCTION STATS", "QUEUED")] * 40
         self.assert_replies(("MULTI", "OK"), *parts)
         replies = self.ask("EXEC")
         assert isinstance(replies, list)

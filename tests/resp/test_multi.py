@@ -3,8 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Generator
+from typing import Any
 
 from tests.selection import slow
+from twisted_kvs.cluster.protocol import CommonProtocol
+from twisted_kvs.commands import meter, steps
+from twisted_kvs.core.formats.protocol import PROTOCOL_MIN
+from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.simulation.world.redis_client import (
     RefusedCommand,
     SimulatedRedisClient,
@@ -139,3 +144,108 @@ class CountingTests(RedisCase):
             self.cluster.advance(1)
             replies = [reply for line in lines for reply in line.received()]
             self.assertEqual(sorted(map(str, replies)), ["None"] * 3 + ["OK"])
+
+
+class ListingTests(OneNodeCase):
+    """KEYS, SCAN, DBSIZE and RANDOMKEY are part of their transaction."""
+
+    def transact(self, *commands: str) -> Any:
+        self.assert_replies(("MULTI", "OK"), *[(one, "QUEUED") for one in commands])
+        return self.ask("EXEC")
+
+    def test_all_or_nothing(self) -> None:
+        """A write before a listing is dropped if a limit ends the transaction."""
+        self.patch(meter, "REPLY_BYTES_MAX", 3000)
+        self.patch(meter, "BYTES_MAX", 3000)
+        self.ask("SET", "big", "x" * 1000)
+        for listing in "KEYS *", "SCAN 0", "DBSIZE", "RANDOMKEY":
+            refused = self.transact("INCR n", listing, *["GET big"] * 4)
+            self.assert_refused(refused, "the limit for what one")
+            self.assertIsNone(self.ask("GET", "n"))
+
+    def test_own_writes(self) -> None:
+        """A listing shows the commands before it, in its database."""
+        self.ask("MSET", "a", 1, "b", 1, "c", 1)
+        self.ask("SET", "over", 1, "PX", 1)
+        self.cluster.advance(0.01)
+        writes = "DEL a nothing", "SET b 2", "RPUSH l x", "HSET h f v", "HDEL h f"
+        listings = "DBSIZE", "KEYS *", "SCAN 0 TYPE list", "SCAN 0 MATCH [ab]"
+        self.assertEqual(
+            self.transact(*writes, *listings)[len(writes) :],
+            [3, [b"b", b"c", b"l"], [b"0", [b"l"]], [b"0", [b"b"]]],
+        )
+        self.assertEqual(
+            self.transact("SELECT 1", "RANDOMKEY", "SET x 1", "RANDOMKEY", "DBSIZE"),
+            ["OK", None, "OK", b"x", 1],
+        )
+
+    def test_bad_arguments(self) -> None:
+        """Only the listing fails, as in Redis."""
+        first, cursor, count, last = self.transact(
+            "INCR n", "SCAN 7", "SCAN 0 COUNT 0", "INCR n"
+        )
+        self.assert_refused(cursor, "does not know the cursor")
+        self.assert_refused(count, "syntax error")
+        self.assertEqual((first, last), (1, 2))
+
+    def test_cursors(self) -> None:
+        """A SCAN goes on inside and outside of transactions, a page at a time."""
+        keys = [b"\xff", b"\xfe", *[b"k%02d" % n for n in range(23)]]
+        self.ask("MSET", *[word for key in keys for word in (key, "v")])
+        cursor, pages = b"0", list[Any]()
+        while not pages or cursor != b"0":
+            command = f"SCAN {int(cursor)} COUNT 2"
+            reply: Any = (
+                self.ask(*command.split())
+                if len(pages) % 3 == 2
+                else self.transact("SET k05 again", command)[1]
+            )
+            cursor = reply[0]
+            pages.append(reply[1])
+        self.assertEqual(max(map(len, pages)), 2)
+        self.assertCountEqual([key for page in pages for key in page], keys)
+
+    def test_random_keys(self) -> None:
+        """RANDOMKEY goes through the whole database, and begins again."""
+        self.ask("MSET", *[word for n in range(300) for word in (f"{n:03}", "v")])
+        hundreds = [self.transact("RANDOMKEY")[0][:1] for _ in range(5)]
+        self.assertEqual(hundreds, [b"0", b"1", b"2", b"0", b"1"])
+
+    def test_count_lists_no_keys(self) -> None:
+        self.ask("MSET", "a", 1, "b", 1)
+        self.patch(PendingSiblings, "names", None)
+        self.line.send("SET", "uncommitted", 1)
+        for command in "MULTI", "DEL a", "DBSIZE", "EXEC":
+            self.line.send(*command.split())
+        self.cluster.advance(1)
+        self.assertEqual(self.line.received()[-1], [1, 2])
+
+    def test_long_transaction(self) -> None:
+        """Other clients cannot change the count between two commands."""
+        self.ask("MSET", "a", 1, "b", 1)
+        self.patch(meter, "SHORT_US_MAX", 2000)
+        filling = [f"SET k{n} v" for n in range(400)]
+        commands = "DBSIZE", *filling, "DBSIZE", "SCAN 0 COUNT 1"
+        self.assert_replies(("MULTI", "OK"), *[(one, "QUEUED") for one in commands])
+        self.line.send("EXEC")
+        other = self.connect()
+        for n in range(20):
+            other.ask("SET", f"other{n}", 1)
+        self.cluster.advance(5)
+        replies: Any = self.line.received()[0]
+        self.assertEqual(replies[-2] - replies[0], 400)
+        self.assertEqual(replies[-1][1], [b"a"])
+
+
+class LastReleaseTests(RedisCase):
+    """A member runs the last release."""
+
+    def test_listing_beside_an_older_member(self) -> None:
+        """Its primary may not know these commands, so they divide the transaction."""
+        self.start(3)
+        self.cluster.advance(2)
+        self.patch(CommonProtocol, "version", PROTOCOL_MIN)
+        self.patch(steps, "STEP_LISTINGS", {})
+        line = self.connect(1)
+        line.ask("MULTI"), line.ask("SET", "a", 1), line.ask("DBSIZE")
+        self.assertEqual(line.ask("EXEC"), ["OK", 1])

@@ -52,7 +52,7 @@ class HidingCase(SqliteCase):
         """Return the keys of a page, which a script's search must find too."""
         reader = PendingSiblings(self.storage)
         page = listing.find_page(reader, Selection(limit=99), wall_us=wall_us)
-        searched = reader.search("", list, wall_us)
+        searched = reader.search("", list, wall_us, "")
         keys = [key for key, found in searched if visible(found, wall_us=wall_us)]
         self.assertEqual([key for key, _ in page.keys], keys)
         for key, siblings in page.keys:

@@ -34,7 +34,6 @@ Rules: R9, delete; R20, retired actors; R29, protocol version.
 from __future__ import annotations
 
 import zlib
-from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -43,12 +42,10 @@ import msgspec
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
 from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.keys.rows import BULK_SEALS, INTERNAL_VALUE
-from twisted_kvs.core.versions import SEAL_TS, Antichain, Version, is_intact
+from twisted_kvs.core.versions import SEAL_TS, Version, is_intact
 
 BULK_KEYS_MIN = 16
 """Fewer keys get a seal each, since a bulk seal would save little."""
-RECENT_MAX = 256
-"""Limit for the bulk seals that WATCH searches, to bound its time."""
 _CRC_BYTES = 4
 _decode = msgspec.msgpack.Decoder(tuple[dict[Actor, int], list[str]]).decode
 
@@ -76,26 +73,6 @@ class BulkSeal(NamedTuple):
     def seals(self) -> list[Version]:
         past = self.version.past
         return [Version(*dot, key, None, SEAL_TS, past) for dot, key in self.changes()]
-
-
-class RecentBulkSeals:
-    """
-    Finds keys in the latest bulk seals that are still stored.
-
-    WATCH needs this: a key that was created, deleted and sealed in bulk has no version
-    left that shows the change.
-    """
-
-    def __init__(self, siblings: Callable[[str], Antichain]) -> None:
-        self._siblings, self._keys = siblings, deque[str](maxlen=RECENT_MAX)
-        self.add = self._keys.append
-
-    def __contains__(self, key: object) -> bool:
-        while self._keys and not self._siblings(self._keys[0]):
-            self._keys.popleft()
-        encoded = msgspec.msgpack.encode(key)
-        stored = (seal for at in self._keys for seal in self._siblings(at))
-        return any(encoded in (seal.value or b"") for seal in stored)
 
 
 def is_bulk(version: Version) -> bool:

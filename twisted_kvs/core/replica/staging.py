@@ -49,6 +49,7 @@ from twisted_kvs.core.causality import (
 from twisted_kvs.core.errors import BadPeerMessage
 from twisted_kvs.core.gc.bulk_seals import is_bulk
 from twisted_kvs.core.gc.fence import Fence, LiveDots
+from twisted_kvs.core.keys.rows import is_internal
 from twisted_kvs.core.messages.peer import Delta
 from twisted_kvs.core.versions import Version
 
@@ -189,6 +190,8 @@ class Staging:
         stage.relists = False
         for version in versions:
             stage.upto = join(stage.upto, version.upto)
+            if version.is_seal and not is_internal(version.key):
+                stage.seals_keys = True
             if stage.last not in (None, version.actor):
                 stage.staged[stage.last] = stage.claim[stage.last]
             stage.staged[version.actor], stage.last = version.counter, version.actor

@@ -296,6 +296,7 @@ class LongStep(Slices):
             outline=partial(self.siblings, as_outline=True),
             listed=self._rows_from,
             search=snapshot.search,
+            unstored_keys=snapshot.unstored_keys,
             prepare=self._replica.antichains.prepare,
             rows=snapshot.rows,
             has_all=lambda: snapshot.locks and snapshot.had_all,

@@ -5,7 +5,7 @@ through which Redis commands see the store.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from typing import NoReturn
 
@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from twisted_kvs.commands.meter import RunLater
 from twisted_kvs.commands.node_state.open_values import OpenValues
 from twisted_kvs.commands.node_state.step_context import Lua, NodeParts, StateReader
+from twisted_kvs.core.gc.key_counts import KeyCounts
 from twisted_kvs.core.keys.rows import head_of
 from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.replica.replica import Replica
@@ -27,6 +28,7 @@ def node_parts(
     replica: Replica,
     *,
     lua: Lua,
+    stored_counts: Callable[[int, Collection[str]], KeyCounts | None],
     site_rules: SiteRules,
     may_use: Callable[[str], bool],
     has_shortcuts: bool,
@@ -42,7 +44,8 @@ def node_parts(
         page_size=runtime.settings.page_size,
         holds=may_use,
         is_stable=replica.is_stable,
-        bulk_sealed=replica.bulk_sealed,
+        sealed_keys=replica.sealed_keys,
+        stored_counts=stored_counts,
         reads=replica.recent_reads,
         id_keys=site_rules.id_keys,
         id_offset=site_rules.id_offset,
@@ -60,6 +63,7 @@ def durable_state(replica: Replica) -> StateReader:
         outline=antichains.durable,
         listed=partial(_listed, replica, applied=False),
         search=antichains.search,
+        unstored_keys=tuple,
         prepare=antichains.prepare,
         rows=antichains.durable_rows,
         # ``Replica.has_all`` also counts writes that are not durable yet.
@@ -75,6 +79,7 @@ def applied_state(replica: Replica) -> StateReader:
         outline=antichains.peek,
         listed=partial(_listed, replica, applied=True),
         search=partial(antichains.search, applied=True),
+        unstored_keys=antichains.unstored_keys,
         prepare=antichains.prepare,
         rows=antichains.applied_rows,
         has_all=replica.has_all,
@@ -84,7 +89,8 @@ def applied_state(replica: Replica) -> StateReader:
 def unchanged_state(replica: Replica) -> StateReader:
     """
     Return the durable state, as far as it equals the applied state in this turn.  The
-    reader raises ``RunLater`` for a key with uncommitted writes, and for any search.
+    reader raises ``RunLater`` for a key with uncommitted writes, and for any search or
+    count.
     """
     antichains = replica.antichains
     changed = set(map(head_of, antichains.pending_keys()))
@@ -97,7 +103,9 @@ def unchanged_state(replica: Replica) -> StateReader:
     def search(*_: object) -> NoReturn:
         raise RunLater
 
-    return replace(durable_state(replica), siblings=siblings, search=search)
+    return replace(
+        durable_state(replica), siblings=siblings, search=search, unstored_keys=search
+    )
 
 
 def _listed(

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import chain
+from typing import TypeVar
 
 from attrs import define
 from msgspec.structs import replace
@@ -41,7 +42,6 @@ from twisted_kvs.core.crdt.field_ttls import key_expiry
 from twisted_kvs.core.crdt.sequences.consumer_groups import count_groups
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.errors import DiskFull, Overloaded, TooLarge, ValueDamaged
-from twisted_kvs.core.gc.key_counts import KeyCounts, recounted, shown_at
 from twisted_kvs.core.keys.databases import in_words
 from twisted_kvs.core.keys.rows import is_internal
 from twisted_kvs.core.messages.requests import Hidden
@@ -60,7 +60,6 @@ from twisted_kvs.core.messages.results import (
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.queries.listing import find_page, join_upto, read_keys
 from twisted_kvs.core.replica.operations.hidden_siblings import hidden_versions
-from twisted_kvs.core.replica.pending import KeyFilter
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.values import DAMAGED, VALUE_BYTES_MAX, merges, shown_bytes
 from twisted_kvs.core.versions import (
@@ -86,12 +85,12 @@ from twisted_kvs.requests.execution.state_readers import (
 from twisted_kvs.requests.read_state import APPLIED, DURABLE, UNCHANGED, ReadState
 from twisted_kvs.requests.request import SEVERAL_KEYS, TOO_BUSY, KeyRequest
 from twisted_kvs.requests.site_rules import SiteRules
+from twisted_kvs.requests.store_reads.counts import StoredCounts
 from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.runtime.turn_budget import TURN_BUDGET_S
-from twisted_kvs.storage.api import END, is_full
 from twisted_kvs.storage.committer import Committer
-from twisted_kvs.storage.sqlite.store import SqliteStorage
 
+_T = TypeVar("_T")
 _Found = tuple[str, Antichain]
 _CACHED_BYTES_MAX = 16 * 1024
 """A query does not cache larger rows, or a search would hold a whole list in memory."""
@@ -109,7 +108,7 @@ class LocalQueries:
     _replica_set: ReplicaSet
     _replica: Replica
     _committer: Committer
-    _storage: SqliteStorage
+    _counts: StoredCounts
     _parts: NodeParts
     _may_block: Callable[[float], bool]
     _site_rules: SiteRules
@@ -179,17 +178,18 @@ class LocalQueries:
                 examined.append(found[1])
                 yield found
 
-        def search(prefix: str, choose: KeyFilter, wall_us: int) -> Iterable[_Found]:
+        def after_all(read: Callable[..., _T], *args: object) -> _T:
             nonlocal vector
-            # Depend on all writes, since a search skips deleted keys unread.
+            # Depend on all writes, since a search or count skips deleted keys unread.
             vector = join(vector, replica.durable.clock)
-            return source.search(prefix, choose, wall_us)
+            return read(*args)
 
         reader = StateReader(
             siblings=siblings,
             outline=siblings,
             listed=lambda first: recorded(source.listed(first)),
-            search=search,
+            search=partial(after_all, source.search),
+            unstored_keys=partial(after_all, source.unstored_keys),
             prepare=source.prepare,
             rows=source.rows,
             has_all=self._durable.has_all,
@@ -399,10 +399,8 @@ class LocalQueries:
         """Answer the selection ``COUNTS`` from the counts of the store."""
         replica, committer = self._replica, self._committer
         counts, began_us = None, self._wall_us()
-        while replica.holds_all and not committer.result.unfolded:
-            if self._storage.count_fault:
-                break
-            counts = self._counts(began_us)
+        while self._counts.are_kept:
+            counts = self._counts.at(began_us)
             left_s = request.starts_by - self._runtime.now()
             if counts is not None or left_s <= 0 or committer.is_failing:
                 break
@@ -421,27 +419,6 @@ class LocalQueries:
             payload=replica.seen((), Payload(vector, request.payload.lamport)),
             fresh=not replica.lacks(SEVERAL_KEYS, vector),
         )
-
-    def _counts(self, began_us: int) -> KeyCounts | None:
-        """
-        Return the store's counts, less the values that had expired when a request
-        began; None if too many values have expired to read them at once, or the clock
-        was set back.
-        """
-        storage, replica = self._storage, self._replica
-        antichains, (_, until, counts) = replica.antichains, storage.readable
-        wall_us = max(began_us, until.expires)
-        expired = [one for one in storage.by_expiry(until) if one.expires <= wall_us]
-        if is_full(expired) or until.dot != END or until.expires > self._wall_us():
-            return None
-        # Recount the keys of a running commit, too: the store may already lack the
-        # versions that it removes.
-        keys = [*{*[one.key for one in expired], *antichains.pending_keys()}]
-        antichains.prepare(keys)
-        found = [antichains.outline(key, durable=True) for key in keys]
-        old = [one for siblings in found for one in shown_at(siblings, until.expires)]
-        new = [one for siblings in found for one in shown_at(siblings, wall_us)]
-        return recounted(counts, old, new)
 
     def entry(
         self, key: str, siblings: Antichain, *, values: bool, wall_us: int = 0

@@ -16,6 +16,7 @@ from twisted_kvs.requests.execution.slow_scripts import SlowScripts
 from twisted_kvs.requests.execution.state_readers import node_parts
 from twisted_kvs.requests.freshness.catch_up_check import CatchUpCheck
 from twisted_kvs.requests.site_rules import SiteRules
+from twisted_kvs.requests.store_reads.counts import StoredCounts
 from twisted_kvs.requests.store_reads.queries import LocalQueries
 
 from .routing import RoutingParts
@@ -35,7 +36,7 @@ class LocalParts(Parts):
     ) -> None:
         runtime, members = cluster.runtime, cluster.members
         replica, committer = cluster.replica, cluster.committer
-        storage = cluster.storage
+        counts = StoredCounts(replica, committer, cluster.storage, runtime.wall_us)
         self.catch_up_check = CatchUpCheck(runtime, replication.standing)
         self.site_rules = SiteRules(
             runtime.settings, members, replica, replication.standing
@@ -81,6 +82,7 @@ class LocalParts(Parts):
             runtime,
             replica,
             lua=lua,
+            stored_counts=counts.at,
             site_rules=self.site_rules,
             may_use=door.may_use,
             has_shortcuts=door.has_shortcuts,
@@ -92,7 +94,7 @@ class LocalParts(Parts):
             replication.replica_set,
             replica,
             committer,
-            storage,
+            counts,
             self.parts,
             routing.keepalive.may_block,
             self.site_rules,

@@ -38,10 +38,15 @@ from itertools import islice
 
 from sortedcontainers import SortedDict
 
-from twisted_kvs.core.keys.databases import FIRST_PLAIN
 from twisted_kvs.core.keys.rows import ROWS, head_of, is_internal, rows_of
 from twisted_kvs.core.pages.tree import RowIndex
-from twisted_kvs.core.replica.pending import KeyFilter, PendingSiblings, size_of, valued
+from twisted_kvs.core.replica.pending import (
+    KeyFilter,
+    PendingSiblings,
+    first_searched,
+    size_of,
+    valued,
+)
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.unread import is_unread
 from twisted_kvs.core.versions import Antichain
@@ -130,6 +135,10 @@ class StepSnapshot:
         prefix = rows_of(key)
         return bool(next(self._former.irange(prefix), "").startswith(prefix))
 
+    def unstored_keys(self) -> list[str]:
+        """Return all keys whose siblings may differ from the durable ones."""
+        return [*self._present.pending_keys(), *self._former]
+
     def _row_names(self, first: str, count: int) -> list[str]:
         return self._merged(
             self._present.durable_rows.stored(first, count), first, count
@@ -143,10 +152,10 @@ class StepSnapshot:
         return sorted({*stored, *pending, *former})[:count]
 
     def search(
-        self, prefix: str, choose: KeyFilter, wall_us: int
+        self, prefix: str, choose: KeyFilter, wall_us: int, after: str
     ) -> Iterator[tuple[str, Antichain]]:
         """Yield the chosen keys with a prefix, as ``PendingSiblings.search`` does."""
-        first = prefix or FIRST_PLAIN
+        first = first_searched(prefix, after)
         while first.startswith(prefix):
             stored = self._present.names(first, wall_us)
             if not (batch := self._merged(stored, first, len(stored) or 500)):

@@ -1,0 +1,119 @@
+"""WATCH of a missing key, while compaction removes every trace of its writes."""
+
+from __future__ import annotations
+
+from tests.selection import slow
+from twisted_kvs.core.replica.records import sealed_keys
+
+from .redis_case import RedisCase
+
+COMPACTED_S = 15
+
+
+@slow
+class WatchedAbsenceTests(RedisCase):
+    """A client at a proxy watches ``k``; its rival is at a replica."""
+
+    def setUp(self) -> None:
+        self.start(4, k=3)
+        self.cluster.advance(2)
+        self.line, self.rival = self.connect(3), self.connect(1)
+
+    def commits(self) -> bool:
+        self.line.ask("MULTI"), self.line.ask("SET", "x", 1)
+        reply = self.line.ask("EXEC")
+        self.assertIn(reply, (None, ["OK"]))
+        return reply is not None
+
+    def come_and_go(self, *keys: str) -> None:
+        self.rival.ask("MSET", *[word for key in keys for word in (key, "v")])
+        self.assertEqual(self.rival.ask("DEL", *keys), len(keys))
+
+    def compact(self, at: int = 0) -> None:
+        self.cluster.advance(COMPACTED_S)
+        self.assertEqual(self.node(at).replica.antichains.durable("k"), ())
+
+    def test_deleted(self) -> None:
+        """EXEC fails, whether the key is sealed alone or in bulk, and only once."""
+        for others in 0, 40:
+            self.line.ask("WATCH", "k")
+            self.come_and_go("k", *map(str, range(others)))
+            self.compact()
+            self.assertFalse(self.commits())
+            self.line.ask("WATCH", "k")
+            self.assertTrue(self.commits())
+
+    def test_expired(self) -> None:
+        self.line.ask("WATCH", "k")
+        self.rival.ask("SET", "k", "v", "PX", 100)
+        self.compact()
+        self.assertFalse(self.commits())
+
+    def test_key_that_was_just_deleted(self) -> None:
+        """The seal of an earlier delete is no change, and hides no later one."""
+        for changes in False, True:
+            self.come_and_go("k")
+            self.line.ask("WATCH", "k")
+            if changes:
+                self.come_and_go("k")
+            self.compact()
+            self.assertEqual(self.commits(), not changes)
+
+    def test_other_keys_come_and_go(self) -> None:
+        self.line.ask("WATCH", "k")
+        for turn in range(10):
+            self.come_and_go(*[f"{turn}:{n}" for n in range(turn * 10 + 1)])
+            self.cluster.advance(2)
+        self.assertTrue(self.commits())
+
+    def test_another_primary(self) -> None:
+        """A replica that has not seen the WATCH judges it, too."""
+        idle = self.connect(3)
+        self.line.ask("WATCH", "k"), idle.ask("WATCH", "other")
+        self.come_and_go("k")
+        self.compact()
+        self.simulation.injector.kill(0, True)
+        self.cluster.advance(5)
+        self.assertFalse(self.commits())
+        self.line = idle
+        self.assertTrue(self.commits())
+
+    def test_restart(self) -> None:
+        """Replicas that have restarted cannot know, so EXEC fails."""
+        self.line.ask("WATCH", "k")
+        self.come_and_go("k")
+        self.compact()
+        for at in range(3):
+            self.simulation.injector.kill(at, True)
+            self.simulation.injector.start(at)
+            self.cluster.advance(5)
+        self.assertFalse(self.commits())
+        self.line.ask("WATCH", "k")
+        self.assertTrue(self.commits())
+
+    def test_too_many_to_remember(self) -> None:
+        """Only a WATCH that is older than the record fails; short ones never do."""
+        self.patch(sealed_keys, "BYTES_MAX", 4000)
+        old, self.line = self.line, self.connect(3)
+        old.ask("WATCH", "k")
+        self.come_and_go("k")
+        for turn in range(60):
+            self.line.ask("WATCH", "k")
+            self.come_and_go(*[f"{turn}:{n}" for n in range(30)])
+            self.cluster.advance(0.15)
+            self.assertTrue(self.commits(), turn)
+        self.line = old
+        self.assertFalse(self.commits())
+
+    def test_replica_that_was_away(self) -> None:
+        """It gets only the seal, in a delta of many parts."""
+        self.start(3, delta_part_versions_max=2)
+        self.cluster.advance(2)
+        self.line, self.rival = self.connect(0), self.connect(1)
+        self.line.ask("WATCH", "k")
+        self.simulation.injector.partition(0b001)
+        self.cluster.advance(5)
+        self.come_and_go("k", *"abcdef")
+        self.simulation.injector.heal()
+        self.compact()
+        self.assertFalse(self.commits())
