@@ -169,6 +169,25 @@ class OwnStanding:
             return result
         return msgspec.structs.replace(result, fresh=False)
 
+    def stand_ins(self) -> list[Name]:
+        """
+        List the replicas that should answer reads for this node, because it cannot
+        store the writes of its peers and they can; usually none.
+        """
+        if not self._committer.falls_behind:
+            return []
+        replica_set = self._replica_set
+        return [n for n in replica_set.serving_peers() if replica_set.of(n).keeps_up]
+
+    @property
+    def misses_writes(self) -> bool:
+        """Whether this node cannot store writes that a peer has, or can still take."""
+        if not self._committer.falls_behind:
+            return False
+        states = map(self._replica_set.of, self._members.peers)
+        vv = self._replica.durable.vv
+        return any(state.keeps_up or not leq(state.vv, vv) for state in states)
+
     def is_write_fresh(self, *, was_fresh: bool) -> bool:
         """
         Whether the answer to a write need not be marked as stale.  If this node has

@@ -11,6 +11,7 @@ Rule: R14, read.
 from __future__ import annotations
 
 from attrs import define
+from msgspec.structs import replace
 
 from twisted_kvs.core.messages.requests import COUNTS, Operation
 from twisted_kvs.core.messages.results import Result
@@ -51,6 +52,11 @@ class ReplicaReads:
         if not request.options.steps:  # A step checks each key when it uses it.
             for key in (*request.keys, *request.options.read.selection.keys):
                 self._door.check_key(key)
+        names = self._standing.stand_ins()
+        if names and (
+            found := await self._sick_disks.read_at_stand_ins(request, names)
+        ):
+            return found
         was_serving = self._standing.serves
         request, since = await self._staleness_bound.prepare(request)
         if lost := await self._early_reads.fetch_unsettled(request):
@@ -80,5 +86,9 @@ class ReplicaReads:
         if request.operation is Operation.WATCH:
             return await self._watches.answer_relay(request)
         if self._early_reads.concern(request):
-            return await self._early_reads.read(request)
-        return await self._durable_reads.read(request)
+            result = await self._early_reads.read(request)
+        else:
+            result = await self._durable_reads.read(request)
+        if self._standing.misses_writes and not request.is_barrier:
+            return replace(result, fresh=False)
+        return result

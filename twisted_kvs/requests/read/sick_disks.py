@@ -1,8 +1,17 @@
 """
-Keeps Redis reads fast and in order while a disk stalls or is full.
+Keeps reads fast and in order while a disk stalls or is full.
 
-The primary normally answers every Redis read from its own disk.  In two situations
-that disk lacks a write which the client must see, and waiting would not help.
+A replica normally answers a read from its own disk.  In three situations that disk
+lacks a write which the client should see, and waiting would not help.
+
+**One disk is full, or its database is locked.**  That replica stores no write of its
+peers, for as long as the fault lasts::
+
+    SET access revoked    at the primary: OK
+    GET access            at the full replica, a minute later: "granted"
+
+So it lets a healthy replica answer (``read_at_stand_ins``).  If none does, it marks its
+own answer as stale.
 
 **The primary's disk stalls.**  The other replicas can get a write while the primary
 still syncs it, so they can have the write first::
@@ -20,14 +29,15 @@ not store it.  If only node 1 had room for ``MSET k new added 1``, the other rep
 would go on showing "old".  So a read asks all near replicas, and takes the newest
 answer (``read_newest``).
 
-``ReplicaReads`` calls the first method, and ``RoutedReads`` the second, both for Redis
-clients only.  An HTTP answer can be marked as stale instead; a Redis reply has no place
-for such a mark.
+``ReplicaReads`` calls the first two methods, and ``RoutedReads`` the third.  The last
+two are for Redis clients only.  An HTTP answer can be marked as stale instead; a Redis
+reply has no place for such a mark.
 
-The examples are ``test_no_read_goes_back`` and ``test_all_disks_fail``, in
-``tests/protocol/test_sick_disks.py``.  See ``docs/internals/protocol/replication.md``.
+The examples are ``test_reads_go_to_a_healthy_replica``, ``test_no_read_goes_back`` and
+``test_all_disks_fail``, in ``tests/protocol/test_sick_disks.py``.  See
+``docs/internals/protocol/replication.md``.
 
-Rules: R8, eager push; R30, one order for Redis clients.
+Rules: R8, eager push; R14, read; R30, one order for Redis clients.
 """
 
 from __future__ import annotations
@@ -61,7 +71,7 @@ NO_COMPLETE_REPLICA = (
 
 @dataclass(eq=False, repr=False)
 class SickDisks:
-    """Answers a Redis read at other replicas if a disk holds it up or hides a write."""
+    """Answers a read at other replicas if a disk holds it up or hides a write."""
 
     runtime: Runtime
     members: Members
@@ -71,6 +81,22 @@ class SickDisks:
     committer: Committer
     primary_order: PrimaryOrder
     forwarder: Forwarder
+
+    async def read_at_stand_ins(
+        self, request: KeyRequest, names: Sequence[Name]
+    ) -> Result | None:
+        """
+        Return the answer of one of these replicas; None if this node must answer.
+
+        A forwarded read is not passed on: two replicas whose disks have just filled up
+        would send it to and fro.
+        """
+        if request.is_forwarded or request.needs_primary or request.is_barrier:
+            return None
+        targets = [name for name in self.forwarder.targets() if name in names]
+        with suppress(Overloaded):
+            return await self.forwarder.forward(request, targets)
+        return None
 
     def with_shown_writes(self, request: KeyRequest) -> KeyRequest:
         """
@@ -137,11 +163,10 @@ class SickDisks:
             with suppress(NotServing, ValueDamaged):
                 results.append(await read_here(_unordered(request)))
         answers = [answer for answer in results if isinstance(answer, Replied | Listed)]
-        answers = [answer for answer in answers if answer.fresh]
-        for answer in (first, *answers):
-            if answer.fresh and all(
-                leq(one.shown_vv, answer.shown_vv) for one in answers
-            ):
+        # Ignore the stale marks of these answers: a replica sets one if another has any
+        # further write.  A stale ``first`` may name writes that it does not show.
+        for answer in (first, *answers) if first.fresh else answers:
+            if all(leq(one.shown_vv, answer.shown_vv) for one in answers):
                 return answer
         if not answers or len(request.keys) == 1:
             return first
