@@ -503,8 +503,22 @@ class CrdtChecks:
         ):
             unsure |= self._excuse(lost | back, event)
             removed -= back
+        removed |= self._overwritten(live, included)
         back = self._excuse(self._recounted(known, live - removed), Event.PARTITION)
         return Bounds(live - removed - unsure, (live - removed) | back)
+
+    def _overwritten(
+        self, effects: set[Effect], siblings: Sequence[ModelVersion]
+    ) -> set[Effect]:
+        """Return the SETs that lose against a sibling which a later SET or DEL made."""
+        return {
+            effect
+            for effect in effects
+            if effect.is_set and effect.origin.dot in self._models
+            for later in siblings
+            if later.ends_replaced and effect not in later.live
+            if later.write.ts > self._models[effect.origin.dot].cluster_us + TIE_US
+        }
 
     def _recounted(
         self, known: Sequence[ModelVersion], live: set[Effect]
@@ -597,11 +611,15 @@ class CrdtChecks:
         """
         lost, back = set[Effect](), set[Effect]()
         seen = {old for model in known for old in (model, *model.sources)}
-        plain = [model for model in seen if is_plain(model.write)]
-        values = {e for model in known for e in model.added if is_plain(e.origin)}
+        plain = [model for model in seen if is_plain(model.write) or model.replaces]
+        values = {e for model in known for e in model.added if e.is_set}
         for model in plain:
             for effect in values - model.live:
-                if effect.origin.ts <= model.write.ts:
+                if not is_plain(model.write):
+                    # Its stamp is above those of the earlier writes of any clock.
+                    if effect.origin.ts <= model.cluster_us + TIE_US:
+                        lost.add(effect)
+                elif effect.origin.ts <= model.write.ts:
                     lost.add(effect)
                 elif effect in model.removed and any(
                     effect in other.live

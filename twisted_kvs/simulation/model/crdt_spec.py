@@ -59,6 +59,11 @@ class Effect:
     removed: frozenset[Effect] = frozenset()
     """The effects that its version had removed."""
 
+    @property
+    def is_set(self) -> bool:
+        """Whether it is a SET of a whole string."""
+        return self.item == STRING and not self.is_incr
+
 
 @dataclass(frozen=True, slots=True, eq=False)
 class FieldTtl:
@@ -118,6 +123,10 @@ class ModelVersion:
     left_out: set[ModelVersion] = field(default_factory=set, repr=False)
     """The versions that it has replaced without joining them, because they had lost to
     an eviction."""
+    replaces: bool = False
+    """Whether a SET or DEL has made it.  Those of a string follow last writer wins."""
+    ends_replaced: bool = False
+    """Whether that command was its last change."""
     is_crdt_string: bool = False
     """Whether it is a counter, or another string that is stored as a CRDT."""
     missed: set[ModelVersion] = field(default_factory=set)
@@ -159,6 +168,8 @@ class ModelVersion:
             return
         if name in _REPLACES:
             self.include_evicted()
+            self.replaces = True
+        self.ends_replaced = name in _REPLACES
         if name not in _INCREMENTS:
             self.remove(None if name in _REPLACES else item)
         if name not in _REMOVES:
@@ -202,7 +213,7 @@ def demand_left_out(
             # Plain values compete by their timestamps.
             last = max([v.write.ts for v in evicted], default=0)
             new = model.live - model.unsure - had
-            new = {e for e in new if not is_plain(e.origin) or e.origin.ts > last}
+            new = {e for e in new if not e.is_set or e.origin.ts > last}
             assert later and not new, f"an eviction hides {model.write}: {_format(new)}"
         elif len(siblings) == 2 and later and not later[0].added:
             before = {v for old in evicted - model.evicted for v in (old, *old.sources)}
