@@ -74,7 +74,7 @@ class DeleteTests(CappedCase):
         self.evict()
         for key in WRITES:
             answer = self.cluster.client().delete(self.names[0], key)
-            self.assertEqual(answer.status, 200)
+            self.assertEqual(answer.status, 404)
         self.assertEqual(self.left(), [])
 
     def test_after_a_restart(self) -> None:

@@ -18,9 +18,8 @@ node has, and loses against a newer concurrent write.  ``GET key`` returns ``sec
 the node may make them now, and spares a key that was written after it was chosen.
 ``Evictor`` and ``OutdatedWrites`` call ``evict`` with the keys that they have chosen.
 
-A client's own ``DEL`` of an evicted key must still win against the other side, although
-it finds no value here.  So ``Deletes`` asks ``may_have_evicted``, and writes a
-tombstone if the answer is yes.
+A client's own ``DEL`` of an evicted key still wins against the other side, although it
+finds no value here (``requests/write/deletes.py``).
 
 The tests are ``test_concurrent_write_wins`` and ``test_delete_after_eviction`` in
 ``tests/eviction/test_replicas.py``.  All cases:
@@ -36,19 +35,16 @@ from collections.abc import Mapping
 from attrs import define
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.core.causality import EMPTY, leq
+from twisted_kvs.core.causality import EMPTY
 from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.replica.operations.eviction import (
     evict,
-    has_deferred_delete,
-    is_evicting,
 )
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.core.versions import Antichain, Version, visible
+from twisted_kvs.core.versions import Version, visible
 from twisted_kvs.replication.compaction.backpressure import Backpressure
 from twisted_kvs.replication.compaction.compactor import Compactor
 from twisted_kvs.replication.own_standing import OwnStanding
-from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.committer import Committer
 
 from .read_sharing import ReadSharing
@@ -59,7 +55,6 @@ from .victims import Victims
 class Evictions:
     """Writes the evictions of this node, and knows when it must not evict."""
 
-    _runtime: Runtime
     _members: Members
     _replica: Replica
     _committer: Committer
@@ -71,19 +66,9 @@ class Evictions:
     _read_sharing: ReadSharing
 
     def __attrs_post_init__(self) -> None:
-        self._settings = self._runtime.settings
         self.count = 0
         """How many keys this node has evicted since its start."""
         self._is_stopped = False
-        self._may_have_forgotten = self._settings.evicts and bool(
-            self._replica.applied.floor
-        )
-        """
-        Whether compaction may have dropped evictions that an absent member has not
-        seen.  Any missing key may then be an evicted one.  A new process assumes so
-        until each member has reported all writes below the floor, the vector up to
-        which this node has dropped history.
-        """
 
     def evict(self, keys: Mapping[str, float]) -> list[Version]:
         """
@@ -130,29 +115,6 @@ class Evictions:
         if self._committer.is_low_on_space:
             must_wait = must_wait or self._backpressure.outruns_full_disk()
         return self.can_evict and not must_wait
-
-    def may_have_evicted(self, siblings: Antichain) -> bool:
-        """
-        Whether a key has no value here only because it may have been evicted.  Another
-        node may then still show it.
-
-        :param siblings: the key's stored versions; empty if nothing is stored.
-        """
-        # An expired value whose bytes were freed early counts as evicted, too.
-        evictions = [version.evicted or is_evicting(version) for version in siblings]
-        evictions += [has_deferred_delete(version.value) for version in siblings]
-        return any(evictions) if siblings else self._may_have_forgotten
-
-    def follow_compaction(self) -> None:
-        """Note whether compaction may have dropped evictions that a member lacks."""
-        floor, stable = self._replica.applied.floor, self._compactor.stable
-        # In a healthy cluster, too, a peer's floor may arrive before the reports.
-        is_in_doubt = (
-            self._may_have_forgotten or not stable or self._compactor.blocked_by()
-        )
-        self._may_have_forgotten = bool(
-            self._settings.evicts and is_in_doubt and not leq(floor, stable)
-        )
 
     def stop(self) -> None:
         self._is_stopped = True

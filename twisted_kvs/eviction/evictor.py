@@ -234,7 +234,6 @@ class Evictor:
         if not self._has_cap:
             return
         self._capacity.fit_cap_to_disk()
-        self._evictions.follow_compaction()
         self._victims.refresh()
         is_over = self._over_cap_bytes() > 0
         # Wait for a second round: the writer's evictions, or a peer's reads, may be on

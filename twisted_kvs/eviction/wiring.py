@@ -52,7 +52,6 @@ class EvictionParts(Parts):
             self.readable_size,
         )
         self.evictions = Evictions(
-            runtime,
             members,
             replica,
             committer,

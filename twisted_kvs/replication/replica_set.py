@@ -190,6 +190,10 @@ class ReplicaSet:
         """
         return self.of(peer).acknowledged.until(self._replica.durable.vv)
 
+    def last_lease(self, peer: Name) -> Moment:
+        """Like ``has_all_until``, for the last moment at which a peer gave a lease."""
+        return self.of(peer).leased.until(self._replica.durable.vv)
+
     def lag_s(self, peer: Name) -> float | None:
         """
         Return a peer's replication lag: the age of the oldest write of this node that

@@ -38,6 +38,7 @@ from .messaging.site_routes import IdleRemotePeers, SiteFetchLock
 from .own_standing import OwnStanding
 from .primary import PrimaryOrder
 from .pushes.large_values import LargeValues
+from .pushes.primary_copies import PrimaryCopies
 from .pushes.receiver import PushReceiver
 from .pushes.sender import Pushes
 from .replica_set import ReplicaSet
@@ -98,6 +99,9 @@ class ReplicationParts(Parts):
         self.large_values = LargeValues(
             runtime, members, replica, storage, self.messenger
         )
+        self.primary_copies = PrimaryCopies(
+            runtime, members, self.replica_set, self.primary_order
+        )
         self.pushes = Pushes(
             runtime,
             members,
@@ -106,6 +110,7 @@ class ReplicationParts(Parts):
             committer,
             self.messenger,
             self.large_values,
+            self.primary_copies,
         )
         self.delta_sender = DeltaSender(
             runtime,

@@ -38,6 +38,9 @@ class Accepted(Struct):
     has_lists: bool
     """A copy of ``KeyRequest.has_lists``, which would look at each value again."""
     values: list[NewValue] = []
+    blind_deletes: int = 0
+    """How many of the last ``values`` delete a key that has no value here.  The answer
+    says 404 for them."""
     replies: list[bytes] = []
     """The replies of the request's steps."""
     list_reads: dict[str, ListRead] | None = None

@@ -99,6 +99,7 @@ PLAIN = Mode(
         form("import_siblings", CLIENT, NODE, KEY),
         form("compare_and_set", CLIENT, NODE, KEY),
         _COMPARE_AND_SET,
+        form("condition_after_put", NODE, KEY),
         form("concurrent_requests", CLIENT, NODE, KEY),
         form("write_at_same_time", CLIENT, NODE, KEY),
         form("read_in_one_turn", CLIENT, NODE, KEY),
@@ -131,6 +132,14 @@ PLAIN = Mode(
     kinds=(1, 2, 3, 3, 3),
     scenarios=(
         form("isolate_proxies", NODE, needs="partition"),
+        form(
+            "delete_across_cut",
+            NODE,
+            KEY,
+            ("DEL", "DEL", "HTTP"),
+            (0, 0, 100, 1000, 5000),
+            needs="partition",
+        ),
         form("drop_writes_at_proxy", NODE, NODE, needs="isolated-proxy"),
         form("restart_primary", DRAW, (False, False, True), needs="stop"),
         form("remove_primary", NODE, DRAW, needs="stop views"),

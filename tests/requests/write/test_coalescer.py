@@ -25,7 +25,8 @@ class TurnTests(ChangeCase):
     """Requests that arrive at a replica while it commits."""
 
     def busy(self) -> None:
-        """Let the first replica begin a commit."""
+        """Let the first replica begin a commit; conditions need not ask its peers."""
+        self.ask(0, PUT, Write("lease", b"0", NO_VALUE))
         self.send(0, PUT, Write("first", b"0"))
 
     def answers(self, *sent: Deferred[Answer]) -> list[Answer]:

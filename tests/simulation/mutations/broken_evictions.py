@@ -184,13 +184,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R45",
-        "a new process knows of no forgotten eviction",
-        "self._may_have_forgotten or not stable or ",
-        "",
-        "tests.eviction.test_deletes.DeleteTests.test_after_a_restart",
-    ),
-    Mutation(
-        "R45",
         "a majority key is evicted",
         "return key not in self._majority_keys",
         "return True",
@@ -338,13 +331,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R45",
-        "DEL of a key whose eviction is gone writes nothing",
-        "if siblings else self._may_have_forgotten",
-        "if siblings else False",
-        "tests.eviction.test_replicas.PartitionTests.test_deletes_stay",
-    ),
-    Mutation(
-        "R45",
         "a value that follows a dropped eviction has the old writer id",
         "if self._evicts and _is_new(history):",
         "if False:",
@@ -371,13 +357,6 @@ MUTATIONS = (
         "if self.replica_set.bypassed_by():",
         "if False:",
         "tests.eviction.test_replicas.PartitionTests.test_no_older_value_for_a_moment",
-    ),
-    Mutation(
-        "R45",
-        "DEL of an evicted key writes nothing",
-        "or evicted(stored)",
-        "",
-        "tests.eviction.test_replicas.PartitionTests.test_delete_after_eviction",
     ),
     Mutation(
         "R45",

@@ -93,10 +93,10 @@ def expire(keyspace: Keyspace, args: Args, *, unit: TimeUnit) -> Reply:
     expires = expiry_of(keyspace, args, time, unit, least=INTEGERS.start)
     before = keyspace.expiry(key)
     if before is None:
-        # If the time has passed, delete the key anyway: its value may have been evicted
-        # here.  LT is the only condition that holds for any TTL of that value.
+        # If the time has passed, delete the key anyway: another node may have a value.
+        # LT is the only condition that holds for any TTL of that value.
         if expires <= keyspace.wall_us and options.keys() <= {b"LT"}:
-            keyspace.delete(key, is_blind=False)
+            keyspace.delete(key)
         return 0
     is_met = {
         b"NX": not before,

@@ -90,7 +90,7 @@ def getdel(keyspace: Keyspace, args: Args) -> Reply:
     """GETDEL: delete a key, and return its string value."""
     key = args.key()
     stored = keyspace.get(key)
-    keyspace.delete(key, is_blind=False)
+    keyspace.delete(key)
     return _shown(args, stored)
 
 
@@ -112,7 +112,7 @@ def getex(keyspace: Keyspace, args: Args) -> Reply:
         # As in Redis, an invalid time is no error if the key has no value.
         with suppress(RedisError):
             if 0 < expiry_of_options(keyspace, args, options) <= keyspace.wall_us:
-                keyspace.delete(key, is_blind=False)
+                keyspace.delete(key)
     return _shown(args, stored)
 
 

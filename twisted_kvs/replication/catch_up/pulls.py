@@ -221,6 +221,9 @@ class Pulls:
                 messenger.learn_vv(peer, join(peer_vv, answer.delta.claim))
                 acked = answer.acknowledged()
                 self.replica_set.learn_writes(peer, asked_at, answer.delta.claim, acked)
+                if answer.lease and acked is not None:
+                    state = self.replica_set.of(peer)
+                    state.learn_lease(asked_at, acked, replica.durable.vv)
                 if await self.delta_receiver.take(
                     peer, answer.delta, asked_at.steady_s
                 ):

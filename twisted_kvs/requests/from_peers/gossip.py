@@ -21,6 +21,7 @@ from twisted_kvs.replication.gossip.running import Exchanges
 from twisted_kvs.replication.gossip.vectors import PeerVectors
 from twisted_kvs.replication.messaging.answerers import Answerers, Asker
 from twisted_kvs.replication.messaging.messenger import Messenger
+from twisted_kvs.replication.pushes.primary_copies import PrimaryCopies
 from twisted_kvs.requests.early_answers.for_peers import AcknowledgedWrites
 from twisted_kvs.requests.routing.keepalive import KeepAlive
 
@@ -78,6 +79,7 @@ class IncomingPulls:
     replica: Replica
     messenger: Messenger
     delta_sender: DeltaSender
+    primary_copies: PrimaryCopies
     acknowledged: AcknowledgedWrites
 
     def register(self, answerers: Answerers) -> None:
@@ -93,4 +95,5 @@ class IncomingPulls:
         delta = self.delta_sender.offer_pulled(peer, pull)
         header = self.messenger.header()
         dropped = {} if header.whole else dict(self.replica.durable.dropped)
-        return PullAnswer(header, delta, dropped)
+        lease = self.primary_copies.grant_lease(peer)
+        return PullAnswer(header, delta, dropped, lease=lease)

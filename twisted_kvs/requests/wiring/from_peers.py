@@ -64,7 +64,11 @@ class PeerParts(Parts):
             self.acknowledged,
         ).register(answerers)
         IncomingPulls(
-            replica, replication.messenger, replication.delta_sender, self.acknowledged
+            replica,
+            replication.messenger,
+            replication.delta_sender,
+            replication.primary_copies,
+            self.acknowledged,
         ).register(answerers)
         IncomingPushes(
             replication.push_receiver, replication.compactor, reading.events

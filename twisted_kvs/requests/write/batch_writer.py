@@ -187,9 +187,9 @@ def _executed(accepted: Accepted, written: list[Minted], wall_us: int) -> Execut
             request_id, accepted.digest, dot, wall_us, statuses, replies, reads
         )
     # The versions are in the order of the writes.
-    statuses, at = [], 0
+    statuses, at, count = [], 0, len(written) - accepted.blind_deletes
     for write in request.writes:
-        if at < len(written) and written[at].version.key == write.key:
+        if at < count and written[at].version.key == write.key:
             is_new = written[at].created and write.value is not None
             statuses.append(CREATED if is_new else DONE)
             at += 1

@@ -2,106 +2,115 @@
 Keeps deleted values from coming back: decides which deletes need a tombstone, and which
 values may be written again with a new TTL.
 
-A delete of a key without a value usually writes nothing.  But the key may still have a
-value elsewhere.  Here node 2 is cut off, and all nodes had ``key = first``::
+A key that has no value here may have one elsewhere.  Here node 2 is cut off::
 
-    node 2    EXPIRE key 1000    writes the value again, with the new TTL (a renewal)
-    node 0    evicts the key; an eviction loses against a renewal
-    node 0    DEL key            0: it finds no value, and writes nothing
+    node 2    SET price old
+    node 0    DEL price        0: it finds no value, and writes nothing
     the partition heals
-    GET key   "first": the deleted value is back
+    GET price    "old": the cache entry has survived its invalidation
 
-A tombstone for every delete would prevent that.  But then each ``DEL`` of a missing key
-would cost a commit, and would abort the transaction of a client that watches the key.
+So the ``DEL`` writes a tombstone all the same.  It still returns 0.
 
-So such a delete writes a tombstone only if another node may still show a value: this
-node may have evicted the key, the value or some of its fields have expired here, or
-this node lacks writes that the client has seen.  In the example, ``DEL`` still returns
-0, and ``GET`` returns nil.
+A tombstone for every delete would be simplest, and plain HTTP deletes do that.  But
+caches delete missing keys all the time.  Each such ``DEL`` would cost a commit, and
+would abort the transaction of a client that watches the key.  So the primary skips the
+tombstone while it is sure to have all finished writes
+(``freshness/finished_writes.py``).
 
-``PlainWrites`` calls ``needs_tombstone`` for the deletes of HTTP clients.
-``StepWrites`` and ``LongCommands`` call ``values_of`` after Redis commands have run.
-Commands such as ``EXPIRE`` ask ``may_renew``.
+``PlainWrites`` calls ``finds_value`` and ``is_blind``.  Redis commands call
+``skips_tombstone``, and those such as ``EXPIRE`` call ``may_renew``.
 
-The tests are ``test_delete_after_eviction`` and ``test_second_delete`` in
-``tests/eviction/test_replicas.py``.  All cases:
-``docs/internals/protocol/eviction.md``.
+The cases are in ``tests/protocol/test_finished_writes.py``.
 
-Rules: R9, delete; R27, expiry; R31, renewals; R45, eviction; R63, TTLs of fields.
+Rules: R9, delete; R22, repeated requests; R27, expiry; R31, renewals; R45, eviction;
+R63, TTLs of fields.
 """
 
 from __future__ import annotations
+
+from collections.abc import Callable
 
 from attrs import define
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.commands.meter import Pause, paced
-from twisted_kvs.commands.node_state.step_context import Edit, StepContext
+from twisted_kvs.commands.node_state.step_context import Edit
 from twisted_kvs.core.crdt.contents import has_field_ttls
 from twisted_kvs.core.messages.requests import Write
+from twisted_kvs.core.replica.records.executed import is_forwarding_id
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Antichain, Version, visible
-from twisted_kvs.eviction.evictions import Evictions
 from twisted_kvs.replication.own_standing import OwnStanding
+from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.accepted import NewValue
 from twisted_kvs.requests.door import Door
+from twisted_kvs.requests.freshness.finished_writes import FinishedWrites
 from twisted_kvs.requests.request import KeyRequest
-from twisted_kvs.runtime.environment import Runtime
 
 
 @define(eq=False, repr=False, slots=False)
 class Deletes:
     """Decides what a request must write, or may write, so that deletes last."""
 
-    _runtime: Runtime
     _members: Members
     _replica: Replica
     _standing: OwnStanding
+    _primary_order: PrimaryOrder
     _door: Door
-    _evictions: Evictions
+    _finished_writes: FinishedWrites
+    _is_local: Callable[[str], bool]
 
-    def needs_tombstone(self, write: Write, request: KeyRequest) -> bool:
+    def finds_value(self, write: Write, request: KeyRequest) -> bool:
         """
-        Whether a delete needs a tombstone: the key has a value here, this node lacks
-        writes that the client has seen, or the request restores losing siblings.
+        Whether a plain delete counts as having removed a value: the key has one here,
+        this node lacks writes that the client has seen, or the request restores losing
+        siblings.
         """
-        # A value that has expired here, or was evicted, needs a tombstone, too: other
-        # nodes may still show it.
+        # Count a value that has expired here, too: other nodes may still show it.
         replica = self._replica
         return not write.checks_only and (
             replica.has_value(write.key)
-            or _may_have_expired_fields(stored := replica.antichains.outline(write.key))
-            or self._evictions.may_have_evicted(stored)
+            or _may_have_expired_fields(replica.antichains.outline(write.key))
             or self._door.lacks(request)
             or write.key in (request.options.hidden or ())
         )
 
+    def is_blind(self, request: KeyRequest) -> bool:
+        """Whether the plain deletes of a request need tombstones for missing keys."""
+        # Count removed members, too: they may write on the other side of a partition.
+        return len(self._members.view.entries) > 1 or _has_client_id(request)
+
+    def skips_tombstone(self, request: KeyRequest, key: str, *, may_ask: bool) -> bool:
+        """
+        Whether a command's delete of a key that has no value here may write nothing.
+
+        :raises MustAskMembers: if it ``may_ask``, and the answer depends on that.
+        """
+        stored = self._replica.antichains.outline(key)
+        if visible(stored) or _may_have_expired_fields(stored):
+            return False  # The value has expired here, but other nodes may show it.
+        if _has_client_id(request) or self._door.lacks(request):
+            return False
+        is_sole_writer = self._members.alone or (
+            self._primary_order.is_primary and not self._is_local(key)
+        )
+        return is_sole_writer and self._finished_writes.has_all(
+            request, may_ask=may_ask
+        )
+
     def values_of(
-        self,
-        request: KeyRequest,
-        context: StepContext,
-        edits: dict[str, Edit],
-        pause: Pause | None = None,
+        self, request: KeyRequest, edits: dict[str, Edit], pause: Pause | None = None
     ) -> list[NewValue]:
         """
         Return the values to write for the edits that steps have made, without the
         deletes that need no tombstone.
+
+        :param pause: set for a long step, which does not ask the members.
         """
-        evicted, siblings = self._evictions.may_have_evicted, context.state.outline
-
-        def must_delete(edit: Edit, stored: Antichain) -> bool:
-            # The value may have been evicted here, and renewed elsewhere.
-            if edit.if_evicted:
-                return self._runtime.settings.evicts and evicted(stored)
-            has_value = visible(stored) or _may_have_expired_fields(stored)
-            return bool(has_value or self._door.lacks(request) or evicted(stored))
-
         return [
             (key, *edit.held) if edit.held else (key, None, 0)
             for key, edit in paced(edits.items(), pause)
-            # Skip the same deletes as ``needs_tombstone``.  If an earlier delete of the
-            # key is not durable yet, the answer waits for it.
-            if edit.changes or must_delete(edit, siblings(key))
+            if edit.changes or not self.skips_tombstone(request, key, may_ask=not pause)
         ]
 
     def may_renew(self, request: KeyRequest, version: Version) -> bool:
@@ -121,6 +130,14 @@ class Deletes:
         if not request.is_forwarded:
             self._members.check_member()
         return self._replica.writers.is_unsent(version)
+
+
+def _has_client_id(request: KeyRequest) -> bool:
+    """
+    Whether a request has an ``Idempotency-Key``.  Nodes learn of it only with a write;
+    without one, a retry would delete a value that was written since.
+    """
+    return bool(request.options.id) and not is_forwarding_id(request.options.id)
 
 
 def _may_have_expired_fields(siblings: Antichain) -> bool:

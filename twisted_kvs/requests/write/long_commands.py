@@ -80,7 +80,7 @@ class LongCommands:
 
         def values_to_write() -> list[NewValue]:
             batch.classify(paced(edits.items(), step.pause))
-            return self._deletes.values_of(request, context, edits, step.pause)
+            return self._deletes.values_of(request, edits, step.pause)
 
         values = await step.run(values_to_write)
         if context.growth:

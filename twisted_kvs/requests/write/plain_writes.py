@@ -97,9 +97,12 @@ class PlainWrites:
             for write in request.writes:
                 if not write.checks_only:
                     self._long_steps.check_unlocked(write.key)
+        missing: list[str] = []
         for write in request.writes:
-            if write.value is not None or self._deletes.needs_tombstone(write, request):
+            if write.value is not None or self._deletes.finds_value(write, request):
                 values.append((write.key, write.value, write.expires_at(batch.wall_us)))
+            elif not write.checks_only:
+                missing.append(write.key)
         if accepted.has_lists:
             edits = write_chunks(self._step_contexts.of(request, batch), values)
             # The rows come last: the answer numbers the versions by the writes.
@@ -107,6 +110,9 @@ class PlainWrites:
             merged |= {key: edit.held or (None, 0) for key, edit in edits.items()}
             accepted.values = [(key, *held) for key, held in merged.items()]
             batch.classify(edits.items())
+        if missing and self._deletes.is_blind(request):
+            accepted.values += [(key, None, 0) for key in missing]
+            accepted.blind_deletes = len(missing)
         if accepted.is_link:
             self._link_writes.claim_values(accepted, batch)
         return self._batcher.add(batch, accepted)

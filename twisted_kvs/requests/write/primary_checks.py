@@ -7,6 +7,8 @@ Rules: R23, the primary; R33, changes of CRDTs.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from attrs import define
 
 from twisted_kvs.cluster.members import Members
@@ -24,6 +26,7 @@ from twisted_kvs.core.replica.records.executed import FORWARDED_S
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.requests.freshness.finished_writes import FinishedWrites
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.committer import Committer
@@ -43,15 +46,18 @@ class PrimaryChecks:
     _committer: Committer
     _standing: OwnStanding
     _primary_order: PrimaryOrder
+    _finished_writes: FinishedWrites
+    _is_local: Callable[[str], bool]
 
     def __attrs_post_init__(self) -> None:
         self._began_at = self._runtime.now()
 
-    def refusal(self, request: KeyRequest) -> KVSError | None:
+    def refusal(self, request: KeyRequest, *, may_ask: bool) -> KVSError | None:
         """
         Return the error with which the primary rejects a request, if there is one.
 
         :raises NotPrimary: if another replica has taken over.
+        :raises MustAskMembers: if it ``may_ask``, and a condition could miss a write.
         """
         order = self._primary_order.of(request.options.placement.site)
         if self._committer.is_low_on_space:
@@ -60,8 +66,17 @@ class PrimaryChecks:
         if not (order.is_primary or self._committer.is_failing):
             raise NotPrimary(f"{self._members.me} is not the primary any more")
         if request.conditional:
+            if may_ask and self._depends_on_members(request):
+                self._finished_writes.check_asked(request)
             return self._check_repeat(request) or self._check_conditions(request)
         return None
+
+    def _depends_on_members(self, request: KeyRequest) -> bool:
+        """Whether a condition is about a key that any member may have written."""
+        return not request.options.link.is_owner and any(
+            write.expects is not None and not self._is_local(write.key)
+            for write in request.writes
+        )
 
     def is_final(self, request: KeyRequest, error: KVSError) -> bool:
         """

@@ -79,5 +79,5 @@ class StepWrites:
         accepted.makes_ids = context.makes_ids
         accepted.makes_entry_ids = context.makes_entry_ids
         batch.classify(edits.items())
-        accepted.values = self._deletes.values_of(request, context, edits)
+        accepted.values = self._deletes.values_of(request, edits)
         return self._batcher.add(batch, accepted)
