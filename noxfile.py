@@ -524,9 +524,17 @@ def kubernetes(session: nox.Session) -> None:
 
 @with_tools
 def worst(session: nox.Session) -> None:
-    """Kill nodes, cut their power, and overfill a cache; needs a C compiler."""
+    modules = (
+        *("test_kills", "test_sick_primary"),
+        *("test_power_cut", "test_split_power_cut"),
+    )
     switch = ("env", "KVS_WORST_TESTS=1", "KVS_POWER_CUTS=150")
-    modules = ("test_kills", "test_power_cut", "test_split_power_cut")
+    modules = (
+        "test_kills",
+        "test_power_cut",
+        "test_split_power_cut",
+        "test_sick_primary",
+    )
     paths = [f"tests.process.worst.{module}" for module in modules]
     run_tests(session, *switch, PYTHON, *TWO_AT_ONCE, *paths)
     full_size = ("env", "KVS_PROCESS_TESTS=1", "KVS_CACHE_TEST_MB=100")

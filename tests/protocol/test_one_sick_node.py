@@ -28,11 +28,9 @@ def limits_s(case: Case) -> dict[str, float]:
     """Return the promised times, by the kind of request."""
     limits = {"http": 1.0, "read": 1.0, "write": 1.0, "decision": 1.0, "majority": 2.0}
     if PRIMARY in (case.sick, case.stopped):
-        limits |= {"decision": 7.0, "majority": 7.0}
+        limits |= {"write": 7.0, "decision": 7.0, "majority": 7.0}
     if case.sick == PRIMARY and case.early:
-        limits |= {"read": 4.0, "write": 4.0}
-    if case.sick == PRIMARY and case.fault == "stalled":
-        limits |= {"write": 5.0, "read": 5.0 if case.early else 1.0}
+        limits |= {"read": 5.0 if case.fault == "stalled" else 4.0}
     return limits
 
 

@@ -207,7 +207,7 @@ class SlownessTests(FailoverCase):
     def test_late_refusals_of_an_idle_primary(self) -> None:
         """Late refusals do not prolong the 12 s that a command waits for a primary."""
         self.refuse_late(0.5)
-        self.lines[3].send("INCR", "n")
+        self.lines[3].send("SETNX", "k", "v")
         self.cluster.advance(12)
         replies = self.lines[3].received()
         self.assertEqual(len(replies), 1)
@@ -325,7 +325,7 @@ class RepeatTests(FailoverCase):
             raise Unanswered("no answer")
 
         self.patch(node.requests.routing.forwarder, "ask", lose)
-        self.assert_refused(self.lines[3].ask("INCR", "n"), "UNKNOWN")
+        self.assert_refused(self.lines[3].ask("INCR", "n", limit_s=12), "UNKNOWN")
 
     def test_a_silent_death(self) -> None:
         """The command runs at the next primary when the first one is believed dead."""

@@ -51,7 +51,7 @@ class ForwardedSetTests(LongStepCase):
         self.assertEqual(ask("TTL", "a"), 2)
         injector.skew(3, 0)
         injector.pause(0, 5000)
-        ask("SET", "b", "v", "PX", 300)
+        ask("SET", "b", "v", "PX", 300, limit_s=4)
         self.assertEqual(ask("GET", "b"), b"v")
 
     def test_locked_after_a_lost_try(self) -> None:

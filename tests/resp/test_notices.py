@@ -69,7 +69,7 @@ class NoticeTests(RedisCase):
         self.lines[0].send(*POP)
         self.cluster.advance(0.2)
         self.simulation.injector.partition(0b0001)
-        self.assertEqual(self.lines[3].ask("SET", "k", 1, limit_s=4), "OK")
+        self.assertEqual(self.lines[3].ask("SET", "k", 1, limit_s=7), "OK")
 
     def test_peer_does_not_answer(self) -> None:
         """The work runs although a peer misses the notice."""

@@ -161,9 +161,13 @@ class HealthyTests(OrderCase):
 class FailureTests(OrderCase):
     """Plain commands go on when the primary does not answer."""
 
-    def assert_available(self) -> None:
+    def assert_available(self, failover_s: float = 0.0) -> None:
         """Check that old and new clients of all other nodes are answered in time."""
-        for at in set(NODES) - {self.first}:
+        others = sorted(set(NODES) - {self.first})
+        for at in others:
+            self.assertIsNone(self.lines[at].ask("GET", at, limit_s=1))
+        self.assertEqual(self.lines[3].ask("DEL", "k", limit_s=1 + failover_s), 0)
+        for at in others:
             for line in self.connect(at), self.lines[at]:
                 self.assertEqual(line.ask("SET", at, "v", limit_s=1), "OK")
                 self.assertEqual(line.ask("EXPIRE", at, 9, limit_s=1), 1)
@@ -181,23 +185,16 @@ class FailureTests(OrderCase):
         self.assertEqual(self.lines[self.other].ask("WAIT", 2, 300), 1)
 
     def test_suspended(self) -> None:
-        """
-        While the primary is suspended, a conditional write waits until it is believed
-        dead.
-        """
+        """Writes wait until a suspended primary is believed dead."""
         process = self.cluster.process(self.node(self.first))
         assert process is not None
         self.cluster.pause(process)
-        waiting = self.connect(3)
-        waiting.send("SETNX", "k", "v")
-        self.assert_available()
-        self.assertEqual(waiting.received(), [])
-        self.assertEqual(waiting.answer(limit_s=4), 1)
+        self.assert_available(failover_s=3)
 
     def test_cut_off(self) -> None:
         """A primary that is cut off answers its own clients, and the others go on."""
         self.simulation.injector.partition(1 << self.first)
-        self.assert_available()
+        self.assert_available(failover_s=3)
         self.assertEqual(self.lines[self.first].ask("SET", "k", "v", limit_s=1), "OK")
 
     def test_lost_answer(self) -> None:
@@ -207,21 +204,21 @@ class FailureTests(OrderCase):
         first = self.node(self.first).replica
         self.cluster.advance(0.1, until=lambda: not first.idle)
         self.cluster.network.cut(self.names[self.first], self.names[3])
-        self.assertEqual(self.lines[3].answer(), 1)
+        self.assertEqual(self.lines[3].answer(limit_s=7), 1)
 
 
 class NewClusterTests(RedisCase):
     """A new cluster runs steps at once."""
 
     def test_a_member_has_never_started(self) -> None:
-        """Degraded mode does not wait for it, and renewals keep their timestamp."""
+        """Degraded mode takes writes without it, and renewals keep their timestamp."""
         cluster = SimulatedCluster(1)
         view = [Name(f"10.0.0.{number}:8080") for number in (1, 2, 3)]
         cluster.start(view[:1], view=view)
         node = cluster.nodes[view[0]]
         state = PortState(node.settings, node.runtime.clock)
         line = SimulatedRedisClient(cluster, RedisPort(node, state=state))
-        self.assertEqual(line.ask("SET", "k", "v"), "OK")
+        self.assertEqual(line.ask("SET", "k", "v", limit_s=4), "OK")
         [written] = node.replica.antichains.durable("k")
         self.assertEqual(line.ask("EXPIRE", "k", 100), 1)
         self.assertEqual(node.replica.antichains.durable("k")[0].ts, written.ts)

@@ -134,7 +134,7 @@ class RestTests(FailoverCase):
         for commands in ["WATCH w", "MULTI", "INCR n", "EXEC"], [f"EVAL {script} 0"]:
             self.begin()
             [line] = self.lose_answer(commands)
-            self.lines[self.other].ask("SET", "w", 1)
+            self.lines[self.other].ask("SET", "w", 1, limit_s=7)
             self.cluster.advance(7)
             self.assert_refused(line.received()[-1], "UNKNOWN")
             self.assertEqual(self.after_heal("GET n"), [b"1"])

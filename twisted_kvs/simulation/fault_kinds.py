@@ -262,7 +262,7 @@ _ROWS = (
         "pause",
         "a process is suspended, then gets all messages that came meanwhile",
         "stood still",
-        (form("pause", NODE, (40, 300, 1100, 4000)),),
+        (form("pause", NODE, (40, 300, 700, 1100, 2000, 4000)),),
         (("repair_nodes",), ("pause", 0, 1500), ("advance", 1600)),
         is_lasting=True,
     ),

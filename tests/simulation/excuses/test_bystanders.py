@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.fault_log import FaultLog
-from twisted_kvs.simulation.excuses.promises import NO_ANSWER, NO_ORDER
+from twisted_kvs.simulation.excuses.promises import NO_ANSWER, OLD_READS
 from twisted_kvs.simulation.excuses.reply_limits import (
     BUSY_S,
     LONG_STEP_S,
@@ -35,7 +35,9 @@ class BystanderTests(ClusterCase):
         self.injector.slow(2, 900)
         self.assertEqual(self.excused(), [2])
         now = self.timeline.now
-        limits = [reply_limit_s(self.timeline, n, now, plain=False) for n in self.names]
+        limits = [
+            reply_limit_s(self.timeline, n, now, only_reads=False) for n in self.names
+        ]
         self.assertEqual(limits, [REPLY_S, REPLY_S, BUSY_S])
 
     def test_a_large_command(self) -> None:
@@ -46,7 +48,9 @@ class BystanderTests(ClusterCase):
 
         def limits(key: str) -> list[float]:
             return [
-                reply_limit_s(self.timeline, name, now, plain=True, words=["GET", key])
+                reply_limit_s(
+                    self.timeline, name, now, only_reads=True, words=["GET", key]
+                )
                 for name in others
             ]
 
@@ -118,14 +122,14 @@ class BystanderTests(ClusterCase):
         self.assertEqual(self.excused(), [2, 3])
 
     def test_a_handover(self) -> None:
-        """Only the disks of the old and the next primary can disturb the order."""
+        """Only the disks of the old and the next primary can disturb the reads."""
         for place, cause in (2, None), (1, Cause.SLOW_TAKEOVER):
             self.setUp()
             name = self.node(0).primary_order.queue()[place]
             self.injector.slow(self.names.index(name), 900)
             self.injector.stop(0)
             self.cluster.advance(1)
-            self.assertIs(self.timeline.find(NO_ORDER, since=0), cause)
+            self.assertIs(self.timeline.find(OLD_READS, since=0), cause)
 
     def test_at_the_end_of_a_history(self) -> None:
         """The log of faults, too, excuses nothing at unaffected nodes."""

@@ -378,7 +378,7 @@ class DistanceTests(ExcuseCase):
     def test_time_for_a_new_primary(self) -> None:
         """Redis replies get that time only after a fault, and not at the primary."""
         limit_s = partial(
-            reply_limit_s, self.timeline, sent=self.timeline.now, plain=True
+            reply_limit_s, self.timeline, sent=self.timeline.now, only_reads=True
         )
         self.assertAlmostEqual(limit_s(self.names[2]), 1.9)
         self.timeline.record(Cause.LOST_MESSAGE)

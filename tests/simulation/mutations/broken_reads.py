@@ -105,8 +105,8 @@ MUTATIONS = (
     Mutation(
         "R25",
         "a Redis client that reconnects finds what its new node has",
-        "ordered=ordered, recent=recent, site",
-        "ordered=ordered, recent=False, site",
+        "recent=recent,\n            site=site,\n            outlasts",
+        "site=site,\n            outlasts",
         History(
             "k node=n0 k=3; advance milliseconds=2500",
             modes=("plain",),

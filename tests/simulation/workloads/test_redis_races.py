@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 
 from hypothesis import settings
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
+from twisted_kvs.simulation.faults.injector import FaultInjector
 from twisted_kvs.simulation.histories import SPREAD
 from twisted_kvs.simulation.model.linearizability import (
     SUMS_FROM,
@@ -54,6 +56,38 @@ class HealthyTests(SynchronousTestCase):
         for draw in range(RACES):
             simulation.redis_races.race(draw, 0, False)
         self.assertEqual(simulation.events["order found"], RACES)
+
+
+@slow
+class SlowPrimaryTests(SynchronousTestCase):
+    """The writes keep their order while the primary is slow, but not given up."""
+
+    def assert_ordered(self, fault: Callable[[FaultInjector], None]) -> None:
+        """Check some races, each with a fault that begins in its middle."""
+        for seed in range(6):
+            simulation = Simulation(seed=seed)
+            simulation.cluster.advance(2)
+            simulation.redis_races.race(seed, 0, True)
+            fault(simulation.injector)
+            simulation.redis_races.finish()
+            self.assertEqual(simulation.events["order found"], 1, seed)
+
+    def test_a_short_pause(self) -> None:
+        self.assert_ordered(lambda injector: injector.pause(0, 700))
+
+    def test_a_pause_of_two_seconds(self) -> None:
+        self.assert_ordered(lambda injector: injector.pause(0, 2000))
+
+    def test_a_slow_network(self) -> None:
+        self.assert_ordered(lambda injector: injector.delay(300))
+
+    def test_a_successor_with_a_slow_disk(self) -> None:
+        def hand_over(injector: FaultInjector) -> None:
+            injector.slow(1, 900)
+            injector.slow(2, 900)
+            injector.stop(0)
+
+        self.assert_ordered(hand_over)
 
 
 def _call(text: str, reply: object, sent: float, answered: float) -> RaceCall:

@@ -110,7 +110,9 @@ class SessionSets:
         operation = _BATCH if len(last) > 1 else _PUT
         terms = self._settler.terms_for_sets()
         # If another node is the primary, ``ordered`` makes the request go there.
-        placement = Placement(ordered=not self._sites.is_solitary, site=site)
+        placement = Placement(
+            ordered=not self._sites.is_solitary, outlasts_failover=True, site=site
+        )
         writing = self._writes.change(
             operation,
             last,

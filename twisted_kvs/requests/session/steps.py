@@ -14,6 +14,7 @@ from functools import partial
 from typing import cast
 
 from attrs import define
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred, ensureDeferred, fail
 
 from twisted_kvs.commands.replies import Reply, unpack_in_slices, unpack_reply
@@ -68,10 +69,9 @@ class SessionSteps:
 
     def __attrs_post_init__(self) -> None:
         runtime = self._runtime
-        self._direct_routing = Routing(
-            needs=_READS, ordered=True, site=runtime.settings.site
-        )
-        """The routing of the steps that may be a direct read."""
+        direct = Routing(needs=_READS, ordered=True, site=runtime.settings.site)
+        self._direct_routings = direct, replace(direct, outlasts_failover=True)
+        """The routings of the steps that may be a direct read."""
         self._steps: SharedRequests[Routing, StepPlan] = SharedRequests(
             runtime.now,
             postpone=partial(postpone_always, runtime, self._coalescer),
@@ -140,7 +140,7 @@ class SessionSteps:
             else:
                 outcomes.callback(list(map(unpack_reply, replies)))
 
-        is_direct = routing == self._direct_routing
+        is_direct = routing in self._direct_routings
         primary = self._direct_reads.primary() if is_direct else None
         if primary is None or not all(map(_is_simple, plans)):
             return request()

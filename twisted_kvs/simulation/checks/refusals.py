@@ -29,10 +29,19 @@ from twisted_kvs.simulation.excuses.promises import (
     NO_REPLICA,
     SETTLED_S,
     SILENT_S,
+    SLOW_PRIMARY,
     WAITS_S,
 )
 from twisted_kvs.simulation.violation import Violation
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
+
+_NO_LATE_ANSWER = (
+    *(one for one in NO_ANSWER if one not in (*SLOW_PRIMARY, Cause.SLOW_DISK)),
+    Cause.STALL,
+    Cause.STALLED_DISK,
+)
+_NO_LATE_REPLICA = tuple(one for one in NO_REPLICA if one not in SLOW_PRIMARY)
+"""The faults that a Redis client does not outlast by waiting."""
 
 
 class Requires(Flag):
@@ -66,6 +75,8 @@ class Requires(Flag):
     The request is a large HTTP read that its node has forwarded, so it is refused if
     the result does not arrive in ``LARGE_READ_S``.
     """
+    IN_A_SECOND = auto()
+    """The request is an HTTP request, which does not wait for a slow primary."""
     CRDT = DISK | ANSWER
     RENEWAL = DISK | REPLICA
     DECISION = DISK | ANSWER | REPLICA
@@ -166,10 +177,13 @@ class RefusalChecks:
             retry = retry or find((Cause.STALL,), since=sent, node=node)
             # A write that is in the log outlasts its failed commit.
             unknown = slow or paused or find((Cause.FULL_PENDING,), since=sent)
+        is_hurried = Requires.IN_A_SECOND in needs
         if Requires.ANSWER in needs:
-            unknown = unknown or find(NO_ANSWER, since=sent - SILENT_S)
+            no_answer = NO_ANSWER if is_hurried else _NO_LATE_ANSWER
+            unknown = unknown or find(no_answer, since=sent - SILENT_S)
         if Requires.REPLICA in needs:
-            retry = retry or find(NO_REPLICA, since=sent - SETTLED_S)
+            no_replica = NO_REPLICA if is_hurried else _NO_LATE_REPLICA
+            retry = retry or find(no_replica, since=sent - SETTLED_S)
         if Requires.LARGE_RESULT in needs and self._timeline.now - sent >= LARGE_READ_S:
             retry = retry or find(NO_ANSWER, since=sent)
         if Requires.DISK in needs and self._timeline.now - sent >= WAITS_S:

@@ -45,19 +45,22 @@ TWO_WINNERS = (
 succeed."""
 
 NO_ORDER = (
-    *TWO_WINNERS,
+    *(cause for cause in TWO_WINNERS if cause is not Cause.STALL),
+    Cause.GIVEN_UP,
     Cause.KILL,
     Cause.NEW_REPLICAS,
     Cause.FULL_PENDING,
-    # Commands that need no decision wait 0.6 s for a takeover, and 0.4 s for a silent
-    # primary.
-    Cause.SLOW_TAKEOVER,
-    Cause.SLOW_NETWORK,
-    Cause.PAUSE,
 )
-"""The faults after which Redis commands need not be linearizable."""
+"""The faults after which Redis writes need not be linearizable."""
 
-NO_REPLICA = (*NO_ORDER, Cause.FULL_DISK)
+SLOW_PRIMARY = (Cause.SLOW_TAKEOVER, Cause.SLOW_NETWORK, Cause.PAUSE)
+"""The faults that can keep a primary from answering within a second.  A Redis write
+outlasts them; a read or an HTTP request does not."""
+
+OLD_READS = (*NO_ORDER, Cause.STALL, *SLOW_PRIMARY)
+"""The faults after which a Redis read may go around the primary, and miss a write."""
+
+NO_REPLICA = (*OLD_READS, Cause.FULL_DISK)
 """The faults after which a node may reach no primary in time, so that a request which
 needs the primary gets 503 or ``TRYAGAIN``."""
 

@@ -65,6 +65,8 @@ class RaceCall:
     be stale, infinity if it has not run."""
     answered: float = math.inf
     """Infinity without a reply; then it may or may not have run."""
+    is_watched: bool = False
+    """Whether it was sent after a WATCH, and so belongs to a write."""
 
     def __str__(self) -> str:
         text = "; ".join(" ".join(words) for words in self._with_multi())

@@ -418,7 +418,7 @@ class Clients:
             result.trap(KVSError)
             error = result.value
             self.events[f"answered {type(error).__name__}"] += 1
-        needs = _needs(request)
+        needs = _needs(request) | Requires.IN_A_SECOND
         if self.monitor.reads.is_large(request):
             needs |= Requires.LARGE_RESULT
         self.monitor.refusals.check(

@@ -18,7 +18,7 @@ from random import Random
 
 from twisted_kvs.core.keys.rows import CATALOG
 from twisted_kvs.simulation.checks.refusals import ErrorKind, Requires
-from twisted_kvs.simulation.excuses.promises import CONVERGE_S, NO_ORDER
+from twisted_kvs.simulation.excuses.promises import CONVERGE_S, OLD_READS
 from twisted_kvs.simulation.model.jobs import Act, QueueCall
 from twisted_kvs.simulation.testbed import operation
 from twisted_kvs.simulation.violation import Violation
@@ -91,7 +91,7 @@ class FunctionClients(ScriptedClients):
         converged_at = math.nextafter(self._http.converged_at, math.inf)
         nodes = [one.node for one in (call, *changes) if one.node]
         excuse = self._testbed.timeline.find(
-            NO_ORDER, since=max(call.sent - CONVERGE_S, converged_at), clients=nodes
+            OLD_READS, since=max(call.sent - CONVERGE_S, converged_at), clients=nodes
         ) or self._testbed.monitor.early_answers.loss(CATALOG, call.key)
         if self._testbed.verdicts.judges("functions", excuse) and missed:
             raise Violation("functions", f"{call} shows {shown} after {missed[-1]}")
