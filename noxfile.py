@@ -524,10 +524,7 @@ def kubernetes(session: nox.Session) -> None:
 
 @with_tools
 def worst(session: nox.Session) -> None:
-    modules = (
-        *("test_kills", "test_sick_primary"),
-        *("test_power_cut", "test_split_power_cut"),
-    )
+    """Kill or pause nodes, cut their power, overfill a cache; needs a C compiler."""
     switch = ("env", "KVS_WORST_TESTS=1", "KVS_POWER_CUTS=150")
     modules = (
         "test_kills",
