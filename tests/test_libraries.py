@@ -7,8 +7,8 @@ import re
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.commands.patterns.key_patterns import VARIABLES
-from twisted_kvs.commands.patterns.libraries import BY_NAME
+from twisted_kvs.core.keys.libraries import BY_NAME
+from twisted_kvs.core.keys.patterns import VARIABLES
 
 from .pages import PROJECT
 

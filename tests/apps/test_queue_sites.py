@@ -18,8 +18,8 @@ from typing import Any
 from tests.process.asking import status
 from tests.process.harness import NodeProcess
 from tests.process.redis_servers import converse
-from twisted_kvs.commands.patterns.key_patterns import PatternSettings
-from twisted_kvs.commands.patterns.libraries import BY_NAME, patterns_for
+from twisted_kvs.core.keys.libraries import BY_NAME, patterns_for
+from twisted_kvs.core.keys.patterns import PatternSettings
 
 from .queue_case import ON_STREAMS, QueueCase, without
 

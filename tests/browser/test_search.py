@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from twisted_kvs.client import Client
-from twisted_kvs.commands.patterns.globs import matcher
+from twisted_kvs.core.keys.globs import matcher
 
 from .case import NAMES, OneNodeCase
 

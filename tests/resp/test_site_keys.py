@@ -8,9 +8,9 @@ from twisted.logger import capturedLogs, formatEvent
 from tests.resp.sites_case import LOCAL_S, PLAIN, SitesCase
 from tests.selection import slow
 from twisted_kvs.cli.admin.status_table import status_table
-from twisted_kvs.commands.patterns.libraries import patterns_for
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.cluster.view import ID_STEP, View
+from twisted_kvs.core.keys.libraries import patterns_for
 
 BULL_ADDS = "EVAL", "return redis.call('INCR', KEYS[1])", 2
 BULL_KEYS = "bull:mail:id", "bull:mail:meta-paused"

@@ -64,8 +64,7 @@ class Victims:
     def __attrs_post_init__(self) -> None:
         self._policy = self._runtime.settings.eviction_policy
         self._is_volatile = self._policy.startswith("volatile")
-        majority = self._replica.majority_writes
-        self._majority_keys = majority.keys if majority else ()
+        self._rules = self._runtime.key_rules
         self.completed_scans = 0
         """How often the scan of all candidates has reached its end."""
         self._restart()
@@ -108,13 +107,11 @@ class Victims:
         """Whether an ``allkeys`` policy may evict a key."""
         if is_internal(key):
             return False
-        # Spare majority keys: an eviction asks for no votes, and this node may be
-        # partitioned without knowing it.
-        return key not in self._majority_keys and key not in self._linked_keys
+        return not self._rules.of(key).is_spared and key not in self._linked_keys
 
     def protected_kinds(self) -> list[str]:
         """Name the kinds of keys that this node has, and that no policy evicts."""
-        protected = ["majority keys"] * bool(self._runtime.settings.majority_keys)
+        protected = ["majority keys"] * self._rules.has_majority_keys
         return protected + ["the keys of links"] * self._linked_keys.any
 
     def without_spared(self, proposed: list[VersionSummary]) -> list[VersionSummary]:

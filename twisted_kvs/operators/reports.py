@@ -138,7 +138,9 @@ class NodeStatus:
             id_keys=list(settings.id_keys),
             ordered_keys=list(settings.ordered_keys),
             majority_keys=list(settings.majority_keys),
-            majority_keys_wait=majority.obstacle() if majority.patterns else None,
+            majority_keys_wait=majority.obstacle()
+            if self._runtime.key_rules.has_majority_keys
+            else None,
             other_patterns=list(advice.mismatched_peers()),
             libraries_at_risk=list(advice.at_risk),
             advised_id_keys=list(advice.advised.id_keys),

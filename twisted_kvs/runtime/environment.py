@@ -16,6 +16,8 @@ from twisted.internet.interfaces import IReactorTime
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
+from twisted_kvs.core.keys.patterns import PatternSettings
+from twisted_kvs.core.keys.rules import KeyRules
 from twisted_kvs.core.settings import Settings
 
 from .clock import Stalls
@@ -75,6 +77,7 @@ class Runtime:
     turn: TurnBudget = field(init=False)
     """The time budget for clients' commands in each turn of the reactor."""
     stalls: Stalls = field(init=False)
+    key_rules: KeyRules = field(init=False)
 
     def __post_init__(self) -> None:
         """
@@ -84,6 +87,16 @@ class Runtime:
         object.__setattr__(self, "turn", TurnBudget(self.clock))
         stalls = Stalls(self.now, self.settings.gossip_interval_s)
         object.__setattr__(self, "stalls", stalls)
+        settings = self.settings
+        rules = KeyRules(
+            PatternSettings(
+                settings.id_keys, settings.ordered_keys, settings.majority_keys
+            ),
+            site=settings.site,
+            is_solitary=settings.redis_local,
+            mark=settings.patterns_mark,
+        )
+        object.__setattr__(self, "key_rules", rules)
 
     async def in_slices(self, work: Callable[[Callable[[float], None]], _T]) -> _T:
         """Return the result of a function that calls its ``Slices.pause`` often."""

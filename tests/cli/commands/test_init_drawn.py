@@ -16,7 +16,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
 from twisted_kvs.cli.main import main
-from twisted_kvs.commands.patterns.key_patterns import doubts, parse_patterns
+from twisted_kvs.core.keys.patterns import doubts, parse_patterns
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.groups.processes.layout import check_names
 from twisted_kvs.service.configuration.options import (

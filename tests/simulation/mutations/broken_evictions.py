@@ -185,15 +185,15 @@ MUTATIONS = (
     Mutation(
         "R45",
         "a majority key is evicted",
-        "return key not in self._majority_keys",
+        "return not self._rules.of(key).is_spared",
         "return True",
         "tests.eviction.test_majority_keys.MajorityKeyTests.test_not_evicted",
     ),
     Mutation(
         "R45",
         "a majority key is freed",
-        " if key not in majority.keys]",
-        "]",
+        "if not rule_of(key).needs_majority]\n        writes",
+        "]\n        writes",
         "tests.eviction.test_majority_keys.MajorityKeyTests.test_not_freed",
     ),
     Mutation(

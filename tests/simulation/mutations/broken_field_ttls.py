@@ -97,7 +97,7 @@ MUTATIONS = (
     Mutation(
         "R63",
         "other keys wait for a majority key to expire",
-        "return majority is not None and head_of(row) in majority.keys",
+        "return rules.has_majority_keys and rules.of(head_of(row)).needs_majority",
         "return False",
         f"{WHOLE}majority_keys_in_a_minority",
     ),

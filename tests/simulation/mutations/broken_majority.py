@@ -64,7 +64,7 @@ MUTATIONS = (
     Mutation(
         "R53",
         "a script uses a majority key that it has not declared",
-        "if majority is not None and key in majority:",
+        "if rule.needs_majority and self._context.lacks_votes:",
         "if False:",
         "tests.resp.test_majority_keys.CommandTests.test_all_ways",
     ),

@@ -33,11 +33,6 @@ from urllib.parse import quote
 
 import msgspec
 
-from twisted_kvs.commands.patterns.key_patterns import (
-    VARIABLES,
-    PatternSettings,
-    parse_patterns,
-)
 from twisted_kvs.core.auth.access_tokens import RIGHTS, AccessToken
 from twisted_kvs.core.auth.auth_secrets import parse_auth_file
 from twisted_kvs.core.auth.client_tokens import decode_token
@@ -45,6 +40,11 @@ from twisted_kvs.core.auth.secret_lines import secret_lines
 from twisted_kvs.core.auth.secrets import parse_secret_file
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadConfiguration, KVSError, Unauthorized
+from twisted_kvs.core.keys.patterns import (
+    VARIABLES,
+    PatternSettings,
+    parse_patterns,
+)
 from twisted_kvs.core.names import PORT_MAX, is_loopback, parse_name, split_name
 from twisted_kvs.groups.processes.layout import check_names
 from twisted_kvs.service.configuration.env_file import (

@@ -11,9 +11,9 @@ from typing import Annotated
 
 import msgspec
 
-from twisted_kvs.commands.patterns.key_patterns import PatternSettings, parse_patterns
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadConfiguration
+from twisted_kvs.core.keys.patterns import PatternSettings, parse_patterns
 from twisted_kvs.core.names import PORT_MAX, ip_version, split_name
 from twisted_kvs.service.configuration.addresses import REDIS_PORT
 from twisted_kvs.service.configuration.options import REPLICAS_MAX

@@ -18,14 +18,14 @@ from twisted_kvs.cli.admin.placement import replicas_of
 from twisted_kvs.cli.admin.status_table import describe_similar
 from twisted_kvs.cli.client_options import GivenPath, flag, one_line_errors
 from twisted_kvs.cli.terminal import echo, own_command, warn
-from twisted_kvs.commands.patterns.key_patterns import (
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.errors import BadConfiguration
+from twisted_kvs.core.keys.libraries import BY_NAME, patterns_for
+from twisted_kvs.core.keys.patterns import (
     PatternSettings,
     doubts,
     parse_patterns,
 )
-from twisted_kvs.commands.patterns.libraries import BY_NAME, patterns_for
-from twisted_kvs.core.causality import Name
-from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.core.names import PORT_MAX, ip_version, parse_names, split_name
 from twisted_kvs.service.configuration.site_names import similar_sites
 from twisted_kvs.slots import COUNTS

@@ -16,9 +16,9 @@ from itertools import islice
 from twisted_kvs.commands.args import Args
 from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.meter import KEY_BYTES
-from twisted_kvs.commands.patterns.globs import fixed_bytes, matcher, needle
 from twisted_kvs.commands.replies import Reply
 from twisted_kvs.core.keys.databases import beginnings, database_and_name, is_encoded
+from twisted_kvs.core.keys.globs import fixed_bytes, matcher, needle
 
 RANDOM_AMONG = 100
 """RANDOMKEY chooses among this many keys, and next time among the next ones."""

@@ -135,11 +135,10 @@ class Access(Struct, gc=False):
         is_guarded = linked.any and right == "write" and not self._is_owner
         if is_guarded and (refusal := linked.refusal(key)):
             raise refusal
-        majority = self._context.majority_keys
-        if majority is not None and key in majority:
+        rule = self._context.node.key_rules.of(key)
+        if rule.needs_majority and self._context.lacks_votes:
             raise NeedsMajority
-        ordered = self._context.writes.ordered_keys
-        if ordered is not None and key in ordered:
+        if self._context.writes.is_for_site and not rule.is_local:
             raise MustLeaveSite
         is_local = self._context.node.holds
         if is_local is not None and not is_local(key):
@@ -172,7 +171,7 @@ class Access(Struct, gc=False):
         None unless the key is in ``KVS_ID_KEYS``.
         """
         context = self._context
-        if context.node.id_keys is None or key not in context.node.id_keys:
+        if not context.node.key_rules.of(key).makes_ids:
             return None
         context.makes_ids = True
         if (offset := context.node.id_offset()) is None:

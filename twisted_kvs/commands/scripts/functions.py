@@ -11,10 +11,10 @@ from typing import Any
 
 from twisted_kvs.commands.args import Args, bad_subcommand, quoted
 from twisted_kvs.commands.keyspace.keyspace import Keyspace
-from twisted_kvs.commands.patterns.globs import matcher
 from twisted_kvs.commands.replies import OK, RedisError, Reply, Shape, Shaped, Status
 from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.formats.functions import FUNCTIONS_MAX, Library
+from twisted_kvs.core.keys.globs import matcher
 from twisted_kvs.core.keys.rows import CATALOG
 from twisted_kvs.core.messages.requests import StepKind
 

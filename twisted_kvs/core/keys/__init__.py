@@ -1,1 +1,1 @@
-"""The names of keys: their limits, their databases, and internal and linked keys."""
+"""The names of keys: limits, databases, patterns, rules, and internal keys."""

@@ -222,8 +222,8 @@ class AbsenceCompaction:
     def free(self, keys: list[str], passed_us: int) -> list[Version]:
         """Free the space of the expired values among ``keys``; return the writes."""
         # Skip majority keys: a clock that is ahead would remove them without a vote.
-        if majority := self._replica.majority_writes:
-            keys = [key for key in keys if key not in majority.keys]
+        rule_of = self._runtime.key_rules.of
+        keys = [key for key in keys if not rule_of(key).needs_majority]
         writes = free_expired(self._replica, keys, passed_us)
         self._committer.expect(writes)
         return writes

@@ -119,7 +119,7 @@ class ActiveExpiry:
         At the primary, write the hashes that are due; call this in every gossip round.
         """
         self._start(self._ordinary)
-        if self._replica.majority_writes:
+        if self._runtime.key_rules.has_majority_keys:
             self._start(self._voted)
 
     def _start(self, scan: _Scan) -> None:
@@ -216,8 +216,8 @@ class ActiveExpiry:
                     scan.large[one.dot] = one.value[-DUE_BYTES:]
 
     def _is_voted(self, row: str) -> bool:
-        majority = self._replica.majority_writes
-        return majority is not None and head_of(row) in majority.keys
+        rules = self._runtime.key_rules
+        return rules.has_majority_keys and rules.of(head_of(row)).needs_majority
 
     async def _write(self, scan: _Scan, found: _Slice) -> bool:
         """Write the hashes and pages of a slice; return whether any has changed."""

@@ -47,7 +47,7 @@ def node_parts(
         sealed_keys=replica.sealed_keys,
         stored_counts=stored_counts,
         reads=replica.recent_reads,
-        id_keys=site_rules.id_keys,
+        key_rules=runtime.key_rules,
         id_offset=site_rules.id_offset,
         entry_offset=site_rules.entry_offset,
         linked=linked_keys,

@@ -84,7 +84,7 @@ class SessionSets:
 
     def set(self, queue: SetQueue, part: Part[Write]) -> None:
         """Execute one client's single SET, in a shared request if many are active."""
-        site = self._sites.own
+        site = self._runtime.key_rules.home
         should_share = queue is self._forwarded_sets and self._in_flight.count
         if (should_share or not queue.sends_alone(site)) and queue.share(site, part):
             return
@@ -96,7 +96,7 @@ class SessionSets:
 
     def set_here(self, part: Part[Write]) -> None:
         """Execute the SETs of a pipeline, for which ``Door.may_set`` has said yes."""
-        self._local_sets.add(self._sites.own, part)
+        self._local_sets.add(self._runtime.key_rules.home, part)
 
     def _write(
         self,

@@ -69,15 +69,18 @@ class SessionSteps:
 
     def __attrs_post_init__(self) -> None:
         runtime = self._runtime
-        direct = Routing(needs=_READS, ordered=True, site=runtime.settings.site)
-        self._direct_routings = direct, replace(direct, outlasts_failover=True)
-        """The routings of the steps that may be a direct read."""
+        runtime.key_rules.call_on_change(self._follow_rules)
         self._steps: SharedRequests[Routing, StepPlan] = SharedRequests(
             runtime.now,
             postpone=partial(postpone_always, runtime, self._coalescer),
             send=self._send,
             is_eager=not self._writes_wait_for_commit,
         )
+
+    def _follow_rules(self) -> None:
+        direct = Routing(needs=_READS, ordered=True, site=self._runtime.key_rules.home)
+        self._direct_routings = direct, replace(direct, outlasts_failover=True)
+        """The routings of the steps that may be a direct read."""
 
     def send(
         self, batch: StepBatch, routing: Routing, budget: Budget, has_left: HasLeft

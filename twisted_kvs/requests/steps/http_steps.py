@@ -91,10 +91,10 @@ class HttpSteps:
         # Conditions go to the cluster's primary, so that only one client of all sites
         # can win.
         is_local = ordered and not conditions and plan.needs is not StepKind.DECISION
-        is_local = is_local and not self._site_rules.is_ordered(plan)
-        site = self._sites.own if is_local else WHOLE_CLUSTER
+        rule = self._site_rules.of([plan])
+        site = self._sites.own if is_local and rule.is_local else WHOLE_CLUSTER
         routing = Routing(needs=plan.needs, ordered=ordered, site=site)
-        if self._site_rules.needs_majority(plan):
+        if rule.needs_majority:
             routing = Routing(needs=plan.needs, ordered=True, majority=True)
         options = replace(options, steps=self._step_sender.steps_of([plan], routing))
 

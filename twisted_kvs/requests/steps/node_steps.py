@@ -22,7 +22,6 @@ from twisted_kvs.commands.table import DROP_EXPIRED, KEEP
 from twisted_kvs.core.messages.options import WHOLE_CLUSTER
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.requests.site_rules import SiteRules
 from twisted_kvs.runtime.environment import Runtime
 
 from .sending import Routing
@@ -35,7 +34,6 @@ class NodeSteps:
 
     _runtime: Runtime
     _sites: Sites
-    _site_rules: SiteRules
     _step_requests: StepRequests
 
     async def run(
@@ -69,14 +67,12 @@ class NodeSteps:
 
     async def renew_keys(self, keys: list[str]) -> None:
         """Renew keys with their present TTLs, each at its primary."""
-        ordered = self._site_rules.ordered_keys or ()
+        rule_of = self._runtime.key_rules.of
         # Skip majority keys, which could delay the other keys until the partition ends.
-        keys = [
-            key for key in keys if key not in (self._site_rules.majority_keys or ())
-        ]
-        for is_ordered, batch in groupby(keys, ordered.__contains__):
+        keys = [key for key in keys if not rule_of(key).needs_majority]
+        for is_local, batch in groupby(keys, lambda key: rule_of(key).is_local):
             calls = [[key] for key in batch]
-            site = WHOLE_CLUSTER if is_ordered else self._sites.own
+            site = self._sites.own if is_local else WHOLE_CLUSTER
             while calls:
                 del calls[: len(await self.run(KEEP, calls, site=site))]
 

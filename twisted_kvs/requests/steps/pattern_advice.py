@@ -11,16 +11,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Sequence
+from functools import lru_cache
 
 from attrs import define
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.commands.patterns.key_patterns import PatternSettings, compiled
-from twisted_kvs.commands.patterns.libraries import LIBRARIES, Library
 from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.keys.databases import is_encoded
+from twisted_kvs.core.keys.libraries import LIBRARIES, QueueLibrary
+from twisted_kvs.core.keys.patterns import MatchingKeys, PatternSettings
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.metrics import Metric, gauge
 from twisted_kvs.replication.replica_set import ReplicaSet
@@ -145,7 +146,7 @@ class PatternAdvice:
         return True
 
 
-def _library(marker: re.Match[str]) -> tuple[Library, str]:
+def _library(marker: re.Match[str]) -> tuple[QueueLibrary, str]:
     """Return the library whose marker was found, and the prefix of its keys."""
     assert marker.lastindex
     return LIBRARIES[marker.lastindex - 1], marker[marker.lastindex]
@@ -159,5 +160,6 @@ def _is_certain(marker: re.Match[str], keys: Sequence[str]) -> bool:
     )
 
 
+@lru_cache(maxsize=256)
 def _matches(patterns: tuple[str, ...], key: str) -> bool:
-    return key in (compiled(patterns) or ())
+    return key in MatchingKeys(patterns)

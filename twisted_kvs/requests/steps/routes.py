@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from attrs import define
 
-from twisted_kvs.cluster.sites import Sites
+from twisted_kvs.core.keys.rules import KeyRules
 from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.door import Door
@@ -23,7 +23,7 @@ class StepRoutes:
 
     _primary_order: PrimaryOrder
     _door: Door
-    _sites: Sites
+    _rules: KeyRules
 
     def goes_elsewhere(self, routing: Routing) -> bool:
         """Return whether steps with this routing will probably go to another node."""
@@ -39,4 +39,4 @@ class StepRoutes:
         Return whether conditional steps may share a request with others: a primary
         answers, so the request will probably not be refused.
         """
-        return self._primary_order.of(self._sites.own).has_primary
+        return self._primary_order.of(self._rules.home).has_primary

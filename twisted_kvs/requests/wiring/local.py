@@ -39,7 +39,7 @@ class LocalParts(Parts):
         counts = StoredCounts(replica, committer, cluster.storage, runtime.wall_us)
         self.catch_up_check = CatchUpCheck(runtime, replication.standing)
         self.site_rules = SiteRules(
-            runtime.settings, members, replica, replication.standing
+            runtime.key_rules, members, replica, replication.standing
         )
         self.early_answers = EarlyAnswers(
             runtime,
@@ -76,7 +76,6 @@ class LocalParts(Parts):
             routing.in_flight,
             self.early_shortcuts,
             linked_keys,
-            ordered_keys=self.site_rules.ordered_keys or (),
         )
         self.parts = node_parts(
             runtime,

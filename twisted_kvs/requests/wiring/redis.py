@@ -65,7 +65,9 @@ class RedisParts(Parts):
             writing.writes,
             self.resender.finish,
         )
-        self.step_routes = StepRoutes(replication.primary_order, local.door, sites)
+        self.step_routes = StepRoutes(
+            replication.primary_order, local.door, runtime.key_rules
+        )
         self.step_requests = StepRequests(
             runtime,
             sites,
@@ -74,9 +76,7 @@ class RedisParts(Parts):
             self.barriers,
             reading.settler,
         )
-        self.node_steps = NodeSteps(
-            runtime, sites, local.site_rules, self.step_requests
-        )
+        self.node_steps = NodeSteps(runtime, sites, self.step_requests)
         self.receipt_remover = ReceiptRemover(
             runtime,
             replication.primary_order,

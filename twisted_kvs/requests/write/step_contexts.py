@@ -18,6 +18,7 @@ from twisted_kvs.commands.node_state.step_context import (
     StepContext,
     WriteRules,
 )
+from twisted_kvs.core.messages.options import WHOLE_CLUSTER
 from twisted_kvs.core.replica.records.executed import is_forwarding_id
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.eviction.evictor import Evictor
@@ -57,9 +58,8 @@ class StepContexts:
         """Return the context in which the steps of a request run."""
         request_id, rules = request.options.id, self._site_rules
         may_pop = self._primary_order.is_primary
-        has_room = (
-            may_pop or self._primary_order.of(request.options.placement.site).is_primary
-        )
+        placement, has_steps = request.options.placement, bool(request.options.steps)
+        has_room = may_pop or self._primary_order.of(placement.site).is_primary
         return StepContext(
             node=self._parts,
             state=self._applied,
@@ -70,7 +70,9 @@ class StepContexts:
                 if self._long_steps.running
                 else None,
                 is_repeat=request.unanswered_at is not None,
-                ordered_keys=None if may_pop else rules.cluster_keys(request.options),
+                is_for_site=not may_pop
+                and has_steps
+                and placement.site != WHOLE_CLUSTER,
                 refusal=self._evictor.refusal(),
                 converted=request.converted,
                 is_owner=request.options.link.is_owner,
@@ -85,7 +87,7 @@ class StepContexts:
             ),
             wall_us=batch.wall_us,
             may_block=partial(self._may_block, self._runtime.now()),
-            majority_keys=rules.forbidden_keys(request.options),
+            lacks_votes=has_steps and not placement.majority,
             long=None,
             check_script=self._slow_scripts.checker(request),
             list_reads=rules.begin_reads(request.payload.vector),

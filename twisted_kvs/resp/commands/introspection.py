@@ -11,9 +11,9 @@ from typing import Any
 
 from twisted_kvs.commands.args import SYNTAX, Args, quoted
 from twisted_kvs.commands.command import Command
-from twisted_kvs.commands.patterns.globs import matcher
 from twisted_kvs.commands.replies import RedisError, Reply, Shape, Shaped, Status
 from twisted_kvs.commands.table import UNNAMED
+from twisted_kvs.core.keys.globs import matcher
 from twisted_kvs.resp.client import RedisClient
 from twisted_kvs.resp.topology.routing import declared_keys, key_positions
 

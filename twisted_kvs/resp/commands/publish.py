@@ -9,16 +9,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from twisted_kvs.commands.args import Args, see_help
-from twisted_kvs.commands.patterns.channel_names import (
+from twisted_kvs.commands.channel_names import (
     SHARD,
     channel_of,
     check_listener,
     check_name,
     check_speaker,
 )
-from twisted_kvs.commands.patterns.globs import literal
 from twisted_kvs.commands.replies import Reply, Status
 from twisted_kvs.core.errors import TooLarge
+from twisted_kvs.core.keys.globs import literal
 from twisted_kvs.core.messages.peer import CountSubscribers
 from twisted_kvs.resp.client import RedisClient
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from twisted_kvs.commands.args import Args
-from twisted_kvs.commands.patterns.channel_names import (
+from twisted_kvs.commands.channel_names import (
     SHARD,
     channel_of,
     check_listener,

@@ -9,7 +9,7 @@ from __future__ import annotations
 from functools import partial
 
 from twisted_kvs.commands.args import SYNTAX, integer, quoted
-from twisted_kvs.commands.patterns.channel_names import INVALIDATIONS, NAME_BYTES_MAX
+from twisted_kvs.commands.channel_names import INVALIDATIONS, NAME_BYTES_MAX
 from twisted_kvs.commands.replies import OK, Pushed, RedisError, Reply, Shape, Shaped
 from twisted_kvs.core.errors import Forbidden, Unauthorized
 from twisted_kvs.resp.client import RedisClient

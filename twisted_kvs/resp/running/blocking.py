@@ -178,10 +178,10 @@ class BlockingCommand:
         if needs is StepKind.READS:
             routing = client.routing(needs, batch.plans)
         else:
-            rules, recent = node.site_rules, not client.has_used_keys
-            is_global = self._call.command.writes or rules.is_ordered(planned)
+            rule, recent = node.site_rules.of([planned]), not client.has_used_keys
+            is_global = self._call.command.writes or not rule.is_local
             site = "" if is_global else node.members.sites.own
-            majority = rules.needs_majority(planned)
+            majority = rule.needs_majority
             routing = Routing(
                 needs=needs, ordered=True, recent=recent, site=site, majority=majority
             )

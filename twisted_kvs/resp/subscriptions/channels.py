@@ -10,9 +10,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
-from twisted_kvs.commands.patterns.channel_names import SHARD, hears_events
-from twisted_kvs.commands.patterns.globs import Matcher, matcher
+from twisted_kvs.commands.channel_names import SHARD, hears_events
 from twisted_kvs.commands.replies import Pushed, RedisError, Reply
+from twisted_kvs.core.keys.globs import Matcher, matcher
 from twisted_kvs.core.messages.peer import CountSubscribers, SubscriberCounts
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.node_api import NodeApi

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
-from twisted_kvs.commands.patterns.channel_names import event_channels
+from twisted_kvs.commands.channel_names import event_channels
 from twisted_kvs.commands.replies import RedisError
 from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.keys.databases import database_and_name

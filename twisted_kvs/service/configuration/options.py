@@ -19,10 +19,10 @@ from typing import TypeVar
 
 from twisted.python import usage
 
-from twisted_kvs.commands.patterns.key_patterns import doubts, parse_patterns
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadConfiguration, BadName, KVSError
+from twisted_kvs.core.keys.patterns import doubts, parse_patterns
 from twisted_kvs.core.names import (
     ip_version,
     parse_name,

@@ -15,11 +15,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from twisted_kvs.commands.patterns.key_patterns import PatternSettings
-from twisted_kvs.commands.patterns.libraries import LIBRARIES
 from twisted_kvs.commands.sequences.consumer_group import CONSUMERS_MAX, GROUPS_MAX
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.keys.databases import NAME_BYTES_MAX
+from twisted_kvs.core.keys.libraries import LIBRARIES
+from twisted_kvs.core.keys.patterns import PatternSettings
 from twisted_kvs.core.settings import EVICTION_POLICIES, MIB, NO_EVICTION
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.resp.commands.table import COMMANDS

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from textwrap import fill
 
-from twisted_kvs.commands.patterns.key_patterns import PatternSettings
+from twisted_kvs.core.keys.patterns import PatternSettings
 from twisted_kvs.core.settings import MIB
 
 from . import node_rates

@@ -6,8 +6,7 @@ import re
 
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.errors import BadRequest, Forbidden, TooLarge
-
-from .globs import fixed_bytes
+from twisted_kvs.core.keys.globs import fixed_bytes
 
 NAME_BYTES_MAX = 1024
 SHARD = b"__shardchannel__:"

@@ -15,10 +15,10 @@ from typing import NamedTuple
 
 from twisted_kvs.core.errors import BadConfiguration
 
-from .key_patterns import PatternSettings, quote
+from .patterns import PatternSettings, quote
 
 
-class Library(NamedTuple):
+class QueueLibrary(NamedTuple):
     """A queue library that needs key patterns."""
 
     title: str
@@ -51,7 +51,7 @@ def _ordered(*patterns: str) -> PatternSettings:
 
 
 LIBRARIES = (
-    Library(
+    QueueLibrary(
         "Bull or BullMQ",
         {"bull": "bull", "bullmq": "bull"},
         r"([^:]{1,60}):.+:(?:meta-paused|stalled-check|marker)",
@@ -60,37 +60,37 @@ LIBRARIES = (
         companions=(":wait", ":stalled"),
         needs_only_locks=False,
     ),
-    Library(
+    QueueLibrary(
         "Sidekiq",
         {"sidekiq": ""},
         r"()stat:processed",
         _ordered("schedule", "retry"),
         sample="schedule",
     ),
-    Library("RQ", {"rq": ""}, r"()rq:queues", _ordered("rq:*")),
-    Library("Huey", {"huey": ""}, r"()huey\.schedule\..+", _ordered("huey.*")),
-    Library("arq", {"arq": ""}, r"()arq:in-progress:.+", _ordered("arq:*")),
-    Library(
+    QueueLibrary("RQ", {"rq": ""}, r"()rq:queues", _ordered("rq:*")),
+    QueueLibrary("Huey", {"huey": ""}, r"()huey\.schedule\..+", _ordered("huey.*")),
+    QueueLibrary("arq", {"arq": ""}, r"()arq:in-progress:.+", _ordered("arq:*")),
+    QueueLibrary(
         "Laravel",
         {"laravel": ""},
         r"().{0,60}queues:.+:reserved",
         _ordered("*queues:*"),
     ),
-    Library(
+    QueueLibrary(
         "Celery with chords",
         {"celery": ""},
         r"()celery-taskset-meta-.+\.j",
         _ordered("celery-taskset-meta-*"),
         needs_only_locks=False,
     ),
-    Library(
+    QueueLibrary(
         "Gitea",
         {"gitea": ""},
         r"().+_queue_unique",
         _ordered("*_queue_unique"),
         needs_only_locks=False,
     ),
-    Library(
+    QueueLibrary(
         "Docket or Prefect",
         {"docket": "docket", "prefect": "prefect-server"},
         r"([^:]{1,60}):(?:worker-tasks|task-workers):.+",
