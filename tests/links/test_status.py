@@ -209,26 +209,19 @@ class ReasonTests(StatusCase):
 class ClockTests(StatusCase):
     """The wall clock of an end is wrong."""
 
-    def test_both_ends_say_so(self) -> None:
-        """Mirrors are not live until the clock is right; queues are."""
+    def test_times_of_the_status(self) -> None:
+        """All rules stay live, and each end shows times by its own clock."""
         self.start()
-        for ahead_s, words in (HOUR_S, "60 minutes ahead of"), (-60, "60 s behind"):
+        for ahead_s in HOUR_S, -60:
             self.set_clock(self.shop, ahead_s)
             self.advance(8)
             for end in self.shop, self.office:
-                rules = self.rules(end)
-                self.assertIn(f"the shop's clock is {words}", rules["pull"].reason)
-                states = [one.state for one in rules.values()]
-                self.assertEqual(states, ["behind", "behind", "live", "live"])
+                self.assertEqual(self.link(end).state, "live")
                 contact = self.link(end).last_contact
-                self.assertApproximates(contact, self.wall_s(end), 6)
-                since = self.link(end).behind_since
-                self.assertApproximates(since, self.wall_s(end), 20)
-        self.set_clock(self.shop, 0)
-        self.chain.reach("live", end=self.office)
+                self.assertApproximates(contact, self.wall_s(end), 8)
 
     def test_keys_that_have_expired_early_return(self) -> None:
-        """The mirror checks itself after a jump, however short."""
+        """The mirror checks itself after each jump, however short."""
         self.start()
         self.office("SET", "price:offer", 1, "EX", 600)
         self.advance(1)
@@ -238,14 +231,17 @@ class ClockTests(StatusCase):
         self.advance(1)
         self.chain.reach("live")
         self.assert_mirrored()
-        self.assertEqual(self.rules(self.shop)["pull"].repaired, 1)
+        self.assertEqual(self.rules(self.shop)["pull"].repaired, 2)
 
     def test_a_slow_line(self) -> None:
         """An answer that takes long is no sign of a wrong clock."""
         self.start()
         self.chain.delay_s = 8
         self.advance(60)
-        self.assertNotIn("clock", self.rules(self.shop)["send"].reason)
+        self.office("SET", "price:offer", 1, "EX", 600)
+        self.advance(60)
+        ends = [end("PEXPIRETIME", "price:offer") for end in (self.shop, self.office)]
+        self.assertEqual(*ends)
 
     def test_the_age_of_a_hold(self) -> None:
         """Head office shows it by its own clock."""

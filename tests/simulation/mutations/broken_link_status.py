@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from tests.simulation.mutations.mutation import Mutation
 
+_CLOCKS = "tests.links.test_wrong_clocks.WrongClockTests"
 _STATUS = "tests.links.test_status"
 _REPORTS = "tests.links.test_reports"
 _SHARED = "tests.links.test_shared_files.SharedFileTests"
@@ -47,10 +48,31 @@ MUTATIONS = (
     ),
     Mutation(
         "links",
-        "a mirror is live although the clocks differ",
-        "reason or is_late or is_skewed or",
-        "reason or is_late or",
-        f"{_STATUS}.ClockTests.test_both_ends_say_so",
+        "a call keeps the expiry times of head office",
+        "moved(call, ahead_us)",
+        "call",
+        f"{_CLOCKS}.test_whole_values_and_patches",
+    ),
+    Mutation(
+        "links",
+        "an answer keeps the expiry times of the shop",
+        "moved(answer, -ahead_us)",
+        "answer",
+        f"{_CLOCKS}.test_whole_values_and_patches",
+    ),
+    Mutation(
+        "links",
+        "a feed keeps the expiry times of the shop",
+        "moved(await pages.read(), -self.offset.ahead_us)",
+        "await pages.read()",
+        f"{_CLOCKS}.test_whole_values_and_patches",
+    ),
+    Mutation(
+        "links",
+        "a digest has the expiry times of the shop",
+        "moved_time(expires, -self.ahead_us)",
+        "expires",
+        f"{_CLOCKS}.test_whole_values_and_patches",
     ),
     Mutation(
         "links",

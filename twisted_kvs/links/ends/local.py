@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, cast
 from weakref import WeakKeyDictionary
 
@@ -24,6 +24,7 @@ from twisted_kvs.runtime.turn_budget import TurnBudget
 from . import dispatch
 from .feeds import Pages, ReadAhead
 from .mirrors import MirrorEnd
+from .office_time import ClockOffset, moved
 from .pauses import unpaused
 from .reports import LinkReports
 from .setups import unless_dropped
@@ -44,6 +45,7 @@ class LocalEnd:
     """
     turn: TurnBudget | None = None
     """At head office: the time that the calls of shops get in one reactor turn."""
+    offset: ClockOffset = field(default_factory=ClockOffset)
 
     async def ask(self, call: Call[Answer]) -> Answer:
         # Yield to the event loop: without a data directory, no call ever waits.
@@ -59,7 +61,11 @@ class LocalEnd:
         store = await unpaused(self.store, self.shop, call.rule)
         if isinstance(call, Accept):
             store = await unless_dropped(store, self.shop, call.rule)
-        return await dispatch.answer(store, self.shop, call)
+        ahead_us = self.offset.ahead_us
+        answer = await dispatch.answer(
+            store, self.shop, moved(call, ahead_us), ahead_us
+        )
+        return moved(answer, -ahead_us)
 
     async def pages(self, call: Follow) -> Pages:
         await unpaused(self.store, self.shop, call.rule)
@@ -71,7 +77,11 @@ class LocalEnd:
         result: Deferred[Pages] = Deferred()
         opening.addBoth(_deliver_or_close, result)
         pages = await result
-        return ReadAhead(pages.read, pages.close, self.store.node.runtime.clock)
+
+        async def read() -> Page:
+            return moved(await pages.read(), -self.offset.ahead_us)
+
+        return ReadAhead(read, pages.close, self.store.node.runtime.clock)
 
 
 class _PausablePages(Pages):

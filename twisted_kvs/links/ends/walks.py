@@ -124,20 +124,19 @@ class KeyWalk:
     async def _visit(self, order: str, entry: Entry) -> Visit:
         value = entry.value or b""
         name, size = self._end.name(entry.key), value_bytes(entry.key, len(value))
+        expires = self._end.office_time(entry.expires)
         content: object
         if (chunk := chunk_of(value)) is None:
             content = show(value)[:2]
-            return Visit(
-                order, _digest(name, entry.expires, content), size, entry.expires
-            )
+            return Visit(order, _digest(name, expires, content), size, expires)
         await self._end.store.node.runtime.turn.wait_for_time()
         if isinstance(chunk, SequenceChunk):
             last_id = chunk.last_id
             content = await self._elements(name, chunk)
         else:
-            last_id, content = 0, _items(chunk)
-        digest = _digest(name, entry.expires, chunk.kind, str(last_id), content)
-        return Visit(order, digest, size, entry.expires, is_large=content is None)
+            last_id, content = 0, _items(self._end, chunk)
+        digest = _digest(name, expires, chunk.kind, str(last_id), content)
+        return Visit(order, digest, size, expires, is_large=content is None)
 
     async def _elements(self, name: str, chunk: SequenceChunk) -> object | None:
         """Return the content of a list or stream; None if it is large."""
@@ -179,14 +178,15 @@ def _as_plain(order: str) -> str:
     )
 
 
-def _items(chunk: CollectionChunk) -> object | None:
+def _items(end: MirrorEnd, chunk: CollectionChunk) -> object | None:
     """Return the content of a collection; None if it is large."""
     items = chunk.items
     if chunk.after or len(items) > LARGE_ITEMS:
         return None
     if sum(map(len, items)) + sum(map(len, items.values())) > LARGE_BYTES:
         return None
-    return sorted(items.items()), sorted(chunk.expiries.items())
+    expiries = [(name, end.office_time(at)) for name, at in chunk.expiries.items()]
+    return sorted(items.items()), sorted(expiries)
 
 
 class ItemWalk:
@@ -217,7 +217,8 @@ class ItemWalk:
                 )
                 for item in items:
                     size = len(item.name) + len(item.content)
-                    yield Visit(f"{item.position:016}", _digest(*item), size)
+                    digest = _digest(*item[:-1], self._end.office_time(item.expires))
+                    yield Visit(f"{item.position:016}", digest, size)
             return
         end, cursor = self._end, b"%d:-1" % first
         while cursor != b"0":

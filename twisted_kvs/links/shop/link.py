@@ -36,7 +36,7 @@ from __future__ import annotations
 import re
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
 from typing import Any, Protocol
@@ -62,6 +62,7 @@ from twisted_kvs.links.calls.reports import (
     Setup,
     State,
 )
+from twisted_kvs.links.ends.office_time import ClockOffset
 from twisted_kvs.links.fleet.follower import Follower, Router
 from twisted_kvs.links.status import OTHER_MACHINE, SHARED_FILE, WAITS_FOR_TURN
 
@@ -126,10 +127,13 @@ class Link:
     report_s: float = REPORT_S
     contact: float = 0.0
     """When head office has last answered a report, in seconds since the epoch."""
+    offset: ClockOffset = field(default_factory=ClockOffset)
+    """The link sets it, and ``shop`` converts expiry times by it."""
 
     def __post_init__(self) -> None:
         wall_s, now = self.world.wall_s(), self.world.now()
-        self._epoch, self._clocks = wall_s - now, Clocks(wall_s=wall_s, now=now)
+        self._epoch = wall_s - now
+        self._clocks = Clocks(self.offset, wall_s=wall_s, now=now)
         self._run, self._began, self._terms = self.world.new_id(), now, Terms()
         self._answers: dict[End, Reported] = {}
         """The last answer of each end to a report."""
@@ -161,8 +165,8 @@ class Link:
     def _mirror(self, rule: Rule) -> Mirror:
         follower = self.follower
         added_by, claim = follower.added_by(rule), partial(follower.claim, rule)
-        ends = self._ends(rule)
-        return Mirror(rule, *ends, self.world, self._terms, added_by, claim=claim)
+        ends, world = self._ends(rule), self.world._replace(wall_s=self._office_s)
+        return Mirror(rule, *ends, world, self._terms, added_by, claim=claim)
 
     def _queue(self, rule: Rule, dropped: Iterable[Rule] = ()) -> Queue:
         """:param dropped: the dropped queues with the same source."""
@@ -196,6 +200,10 @@ class Link:
     def _time(self) -> float:
         """Return the wall clock as if it had not jumped since the link has started."""
         return self._epoch + self.world.now()
+
+    def _office_s(self) -> float:
+        """Return head office's wall clock, which the expiry times of mirrors go by."""
+        return self.world.wall_s() - self._clocks.ahead_s
 
     def _answer_of(self, end: End) -> Reported:
         return self._answers.get(end) or Reported()
@@ -370,22 +378,20 @@ class Link:
         since = transfer.busy_since
         is_late = since is not None and self.world.now() - since >= BEHIND_S
         is_late |= self._line.busy_s(transfer.rule) >= BEHIND_S
-        is_skewed = transfer.rule.is_mirror and self._clocks.reason
-        is_behind = reason or is_late or is_skewed or self._is_checking(task)
+        is_behind = reason or is_late or self._is_checking(task)
         if isinstance(task.error, (*UNREACHABLE, WritesMissing)):
             reason = ""  # The outage or the hold has ended.
-        reasons = reason, SHARED_FILE * (others == "active"), self._clocks.reason
+        reasons = reason, SHARED_FILE * (others == "active")
         state: State = "behind" if is_behind or not transfer.progress_count else "live"
         return state, "; ".join(filter(None, reasons))
 
     def _is_checking(self, task: _Task) -> bool:
         if not task.transfer.rule.is_mirror:
             return False
-        clocks = self._clocks
         return (
             task.transfer.checks_done < task.checks_due
             or not self._answer_of(self.office).check
-            or (self._clock_changes_checked != clocks.changes and not clocks.reason)
+            or self._clock_changes_checked != self._clocks.changes
         )
 
     # Reporting.
@@ -479,6 +485,8 @@ class Link:
         if end is self.office:
             self.contact, self._untold_reason = self._time(), None
             took_s = world.now() - began
+            # Look first, or a jump during the call would be added to the offset twice.
+            self._clocks.look(wall_s=world.wall_s(), now=world.now())
             self._clocks.compare(answer.at, wall_s=world.wall_s(), took_s=took_s)
             if answer.wait_s > 0:
                 self._outage = WAITS_FOR_TURN

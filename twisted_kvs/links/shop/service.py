@@ -107,9 +107,10 @@ class LinkService(TimerService):
         )
         world = world_of(self._node)
         router = ProvingRouter(file.route, office, self._sealed, world, file.report_s)
+        shop = LocalEnd(self._store, "", WeakKeyDictionary(), reports)
         link = Link(
             Follower(Allowance(file.rules, file.allow), ShopMemory(self._store)),
-            LocalEnd(self._store, "", WeakKeyDictionary(), reports),
+            shop,
             office,
             router,
             world,
@@ -118,6 +119,7 @@ class LinkService(TimerService):
             on_change=self._log_status,
             report_s=file.report_s,
             contact=last_report.report.contact if last_report else 0.0,
+            offset=shop.offset,
         )
         self._run(router.run())
         await link.run()
