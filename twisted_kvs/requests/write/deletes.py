@@ -33,8 +33,6 @@ from collections.abc import Callable
 from attrs import define
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.commands.meter import Pause, paced
-from twisted_kvs.commands.node_state.step_context import Edit
 from twisted_kvs.core.crdt.contents import has_field_ttls
 from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.replica.records.executed import is_forwarding_id
@@ -42,7 +40,6 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Antichain, Version, visible
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.primary import PrimaryOrder
-from twisted_kvs.requests.accepted import NewValue
 from twisted_kvs.requests.door import Door
 from twisted_kvs.requests.freshness.finished_writes import FinishedWrites
 from twisted_kvs.requests.request import KeyRequest
@@ -97,21 +94,6 @@ class Deletes:
         return is_sole_writer and self._finished_writes.has_all(
             request, may_ask=may_ask
         )
-
-    def values_of(
-        self, request: KeyRequest, edits: dict[str, Edit], pause: Pause | None = None
-    ) -> list[NewValue]:
-        """
-        Return the values to write for the edits that steps have made, without the
-        deletes that need no tombstone.
-
-        :param pause: set for a long step, which does not ask the members.
-        """
-        return [
-            (key, *edit.held) if edit.held else (key, None, 0)
-            for key, edit in paced(edits.items(), pause)
-            if edit.changes or not self.skips_tombstone(request, key, may_ask=not pause)
-        ]
 
     def may_renew(self, request: KeyRequest, version: Version) -> bool:
         """

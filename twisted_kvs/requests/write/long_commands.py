@@ -8,6 +8,7 @@ Rules: R22, repeated requests; R43, pops; R48, ordered keys and ids; R52, long s
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from attrs import define
 from msgspec import Struct
@@ -25,7 +26,7 @@ from twisted_kvs.requests.execution.long_steps import Interrupted, LongStep, Mus
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.runtime.environment import Runtime
 
-from .batch import OpenBatch
+from .batch import OpenBatch, values_of
 from .batcher import Batcher
 from .deletes import Deletes
 from .link_writes import LinkWrites
@@ -72,7 +73,9 @@ class LongCommands:
         context = self._step_contexts.of(request, batch)
         writer = replica.writers.spare[step.worker]
         editor = replica.editor.for_long_step(writer.actor)
-        context.writes = replace(context.writes, editor=editor)
+        # Write a tombstone in doubt: to ask the members, the step would begin again.
+        skips = partial(self._deletes.skips_tombstone, request, may_ask=False)
+        context.writes = replace(context.writes, editor=editor, skips_tombstone=skips)
         for write in request.writes:
             if write.expects is not None:
                 step.snapshot.lock(write.key)
@@ -80,7 +83,7 @@ class LongCommands:
 
         def values_to_write() -> list[NewValue]:
             batch.classify(paced(edits.items(), step.pause))
-            return self._deletes.values_of(request, edits, step.pause)
+            return values_of(paced(edits.items(), step.pause))
 
         values = await step.run(values_to_write)
         if context.growth:

@@ -20,9 +20,8 @@ from twisted_kvs.requests.freshness.catch_up_check import CatchUpCheck
 from twisted_kvs.requests.queues.blocked_pops import BlockedPopServer
 from twisted_kvs.runtime.environment import Runtime
 
-from .batch import OpenBatch
+from .batch import OpenBatch, values_of
 from .batcher import Batcher
-from .deletes import Deletes
 from .link_writes import LinkWrites
 from .step_contexts import StepContexts
 
@@ -36,7 +35,6 @@ class StepWrites:
     _pop_server: BlockedPopServer
     _long_steps: LongSteps
     _step_contexts: StepContexts
-    _deletes: Deletes
     _link_writes: LinkWrites
     _batcher: Batcher
 
@@ -79,5 +77,5 @@ class StepWrites:
         accepted.makes_ids = context.makes_ids
         accepted.makes_entry_ids = context.makes_entry_ids
         batch.classify(edits.items())
-        accepted.values = self._deletes.values_of(request, edits)
+        accepted.values = values_of(edits.items())
         return self._batcher.add(batch, accepted)
