@@ -595,6 +595,8 @@ class BalancerTests(ChartCase):
         for block in DEFAULTS, CHECKS, TLS_CHECKS:
             self.assertIn(block, config)
         self.assertNotIn("on-marked", config)
+        backups = re.findall(r"server (\w+-?)\S* .* backup ", config)
+        self.assertEqual(backups, ["main-"] * 16 + ["ready-"] * 16 + ["any"])
         for server in re.findall(r"(?m)^ +server(?! domain).*", config):
             self.assertRegex(server, f" ipv4@.* {re.escape(DEAD_AFTER)}$")
 

@@ -29,6 +29,7 @@ from twisted_kvs.operators.conflicts import Conflicts
 from twisted_kvs.operators.key_counts import KeyCounter
 from twisted_kvs.operators.peer_status import PeerStatus
 from twisted_kvs.operators.reports import NodeStatus
+from twisted_kvs.operators.sides import Side
 from twisted_kvs.operators.store_status import StoreStatus
 from twisted_kvs.runtime.clock import Stalls
 from twisted_kvs.runtime.environment import Runtime
@@ -170,6 +171,7 @@ class NodeApi(Protocol):
     consumer_lag: ConsumerLag
     lua: LuaProcess
     peers: Peers
+    side: Side
     reports: NodeStatus
     store_status: StoreStatus
     peer_status: PeerStatus

@@ -122,7 +122,7 @@ class Network:
             self._switch = Namespace("switch")
             self._made.append(self._switch)
             self._switch.links("link add name bridge type bridge", "link set bridge up")
-            self._clients = self._host(CLIENTS)
+            self.clients = self._host(CLIENTS)
             self.hosts = [self._host(FIRST + n) for n in range(count)]
         except BaseException:
             self.close()
@@ -143,7 +143,7 @@ class Network:
 
     def over(self, host: Host) -> Access:
         """Ask a node over the network."""
-        return Access(host.name, self._clients.place)
+        return Access(host.name, self.clients.place)
 
     def connect(self, host: Host) -> None:
         """Give a host its interface, always with the same address."""

@@ -158,7 +158,9 @@ class SwitchTests(MasterCase):
         self.assertEqual(line.received(), [[b"message", *told]])
         self.assertEqual(by_pattern.received(), [[b"pmessage", b"*", *told]])
         # They hear of this node again if it believes the primary dead before that.
-        self.assertIn(self.heard(line, 10), (["10.1.0.1"], ["10.1.0.2", "10.1.0.1"]))
+        # The last message is repeated, since the primary may only be cut off.
+        twice = ["10.1.0.1"] * 2
+        self.assertIn(self.heard(line, 10), (twice, ["10.1.0.2", *twice]))
 
     def test_frozen_primary(self) -> None:
         """A primary that is silent without closing its connections is replaced, too."""

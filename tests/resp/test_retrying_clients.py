@@ -6,7 +6,6 @@ Clients send commands again by themselves after a closed connection, and after
 from __future__ import annotations
 
 from tests.selection import slow
-from twisted_kvs.resp.connection import connection
 from twisted_kvs.resp.connection.closing import FINISH_S, QUIET_S
 from twisted_kvs.simulation.world.redis_client import (
     encode_command,
@@ -164,8 +163,18 @@ class LongWaitTests(LongStepCase):
         """A balancer would close a connection whose input stays unread."""
         send_together(self.long, "SLEEP 9")
         self.long.write(encode_command("SET", "a", "x" * 100_000))
-        self.patch(connection, "COMMAND_S", 5.0)
-        self.cluster.advance(3)
+        self.cluster.advance(1)
         self.assertEqual(self.long.transport.producerState, "paused")
         self.cluster.advance(4)
         self.assertEqual(self.long.transport.producerState, "producing")
+
+    def test_but_only_a_little(self) -> None:
+        send_together(self.long, "SLEEP 9")
+        most = 0
+        for _ in range(80):
+            while self.long.transport.producerState == "producing":
+                self.long.write(encode_command("SET", "a", "x" * 60_000))
+                most += 60_000
+                self.assertLess(most, 1_000_000)
+            self.cluster.advance(0.1)
+        self.assertGreater(most, 500_000)

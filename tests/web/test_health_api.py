@@ -22,13 +22,17 @@ class HealthCase(ServerCase):
 
     obstacle: str | None = None
     is_primary = True
+    side_rank = 0
 
     def match(self, request: HttpRequest) -> Route:
         """Return the route of a request."""
         if request.path.startswith(b"/kv-store/"):
             return super().match(request)
-        health = HealthApi(lambda: self.obstacle, lambda: self.is_primary)
-        routes = {name: getattr(health, name) for name in ("live", "ready", "primary")}
+        health = HealthApi(
+            lambda: self.obstacle, lambda: self.is_primary, lambda: self.side_rank
+        )
+        names = "live", "ready", "main", "primary"
+        routes = {name: getattr(health, name) for name in names}
         match = match_of(FakeOperations(), **routes)
         return match(request)
 
@@ -66,6 +70,13 @@ class AnswerTests(HealthCase):
         self.assertTrue(answer.is_error)
         self.assertIn("it stops", json.loads(answer.body)["msg"])
         self.assertEqual(answer.headers["retry-after"], "1")
+
+    def test_a_fallback_side_is_only_ready(self) -> None:
+        paths = READY, b"/health/main", PRIMARY
+        for self.side_rank, statuses in (0, [200, 200, 200]), (2, [200, 421, 503]):
+            answers = [self.ask(GET % path) for path in paths]
+            self.assertEqual([answer.status for answer in answers], statuses)
+        self.assertEqual(answers[1].headers["kvs-side"], "2")
 
     def test_primary(self) -> None:
         """Only a primary that is ready says so."""

@@ -12,6 +12,10 @@ R55, early answers.
 
 from __future__ import annotations
 
+CUT_OFF = "this node is cut off from the majority; ask another node"
+SIDE_HEADER = "KVS-Side"
+"""In a request, the worst rank of a side that the client accepts; in the answer
+``FallbackSide``, the rank of the node's side."""
 MAYBE_EXECUTED = (
     "a replica got this command and did not answer, so it may have been executed; read "
     "the key before you send it again"
@@ -101,6 +105,18 @@ class MethodNotAllowed(KVSError):
         """:param allow: the methods that the path has, separated by commas."""
         super().__init__(message, at=at)
         self.allow = allow
+
+
+class FallbackSide(KVSError):
+    """This node is on a side of a partition that the client has not accepted."""
+
+    code = "fallback_side"
+    status = 421
+
+    def __init__(self, message: str = CUT_OFF, *, rank: int = 1) -> None:
+        """:param rank: that of the node's side; 0 would be the main side."""
+        super().__init__(message)
+        self.rank = rank
 
 
 class Removed(KVSError):

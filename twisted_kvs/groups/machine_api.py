@@ -56,6 +56,7 @@ def machine_operations(connections: GroupConnections) -> MachineOperations:
     return {
         b"/health/live": check_all,
         b"/health/ready": check_all,
+        b"/health/main": check_all,
         b"/health/primary": check_all,
         b"/kv-store/get_node_details": partial(ask_all, _details),
         b"/kv-store/get_all_replicas": partial(ask_all, _replicas),

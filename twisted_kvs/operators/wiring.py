@@ -15,6 +15,7 @@ from .key_counts import KeyCounter
 from .outage_trends import OutageTrends
 from .peer_status import PeerStatus
 from .reports import NodeStatus
+from .sides import Side
 from .store_status import StoreStatus
 from .view_changes import ViewRequests
 
@@ -57,6 +58,9 @@ class OperatorParts(Parts):
             replication.primary_order,
         )
         self.first_contact = FirstContact(runtime, members, replication.primary_order)
+        self.side = Side(
+            runtime, members, replication.replica_set, replication.primary_order
+        )
         self.peer_status = PeerStatus(
             runtime, members, replication.replica_set, replica
         )

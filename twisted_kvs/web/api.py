@@ -6,7 +6,13 @@ import json
 from collections.abc import Mapping
 from typing import NamedTuple, Protocol
 
-from twisted_kvs.core.errors import KVSError, MethodNotAllowed, Unauthorized
+from twisted_kvs.core.errors import (
+    SIDE_HEADER,
+    FallbackSide,
+    KVSError,
+    MethodNotAllowed,
+    Unauthorized,
+)
 from twisted_kvs.core.values import JSON
 
 RETRY_AFTER_S = 1
@@ -48,6 +54,8 @@ def error_answer(
         headers.append(("WWW-Authenticate", "Bearer"))
     if error.status == UNAVAILABLE:
         headers.append(("Retry-After", str(RETRY_AFTER_S)))
+    if isinstance(error, FallbackSide):
+        headers.append((SIDE_HEADER, str(error.rank)))
     if isinstance(error, MethodNotAllowed):
         headers.append(("Allow", error.allow))
     # Send ASCII with escapes: UTF-8 cannot encode lone surrogates.

@@ -1,6 +1,10 @@
 """
 The HAProxy configuration that leads Redis clients with one URL to the primary.
 
+New connections go to the primary of the main side, else to any node of that side, else
+to the first node that is ready.  So in a partition all balancers that reach the same
+nodes use the same side (``operators/sides.py``).
+
 ``deploy/haproxy.cfg`` and the chart's file repeat the public blocks of this module.
 
 Invariant: health checks only choose the node for a new connection.  They never refuse a
@@ -24,8 +28,8 @@ FILE_LIMIT = """\
 DEFAULTS = """\
     # HAProxy ignores tcp-ut in default-server, and for a name without ipv4@.
     .if feature(EPOLL)  # Linux
-        # Well above the 30 s for which a busy node may leave its input unread.
-        setenv DEAD_AFTER "tcp-ut 70s"
+        # Only a machine that is gone takes no data for so long: a slow node reads on.
+        setenv DEAD_AFTER "tcp-ut 12s"
     .else
         setenv DEAD_AFTER enabled
     .endif
@@ -33,6 +37,8 @@ DEFAULTS = """\
 defaults
     mode tcp
     option redispatch 1
+    # A node that has just died may be tried under three names.
+    retries 5
     timeout connect 2s
     timeout check 2s
     timeout client 24d
@@ -45,13 +51,15 @@ defaults
         clitcpka-idle 5s
         clitcpka-intvl 5s
         clitcpka-cnt 3
-        srvtcpka-idle 10s
-        srvtcpka-intvl 5s
+        srvtcpka-idle 4s
+        srvtcpka-intvl 2s
+        srvtcpka-cnt 4
     .endif
 """
 DEAD_AFTER = '"${DEAD_AFTER[*]}"'
 CHECKS = """\
-    # The server primary-1 is checked at /health/primary, and ready-1 at /health/ready.
+    # Server primary-1 is checked at /health/primary, main-1 at /health/main, and so on.
+    # Only the first backup that passes is used, and so only one side of a partition.
     option httpchk
     http-check send meth GET uri-lf /health/%[srv_name,field(1,-)]
     # A stopping node drains for one second, in which a check must notice it.
@@ -110,7 +118,7 @@ def haproxy_config(redis_ports: Mapping[Name, int]) -> bytes:
 
 
 def _lines(redis_ports: Mapping[Name, int]) -> Iterator[str]:
-    checked, unchecked, by_name, local_ports = [], [], [], set()
+    checked, unchecked, by_name, any_family, local_ports = [], [], [], [], set()
     for number, (node, redis_port) in enumerate(sorted(redis_ports.items()), 1):
         host, _, port = node.rpartition(":")
         # Without allow-dup-ip, DNS gives an address to only one server of a backend.
@@ -118,27 +126,33 @@ def _lines(redis_ports: Mapping[Name, int]) -> Iterator[str]:
         family = "" if ip_version(node) else "ipv4@"
         dup = " resolve-opts allow-dup-ip" if family else ""
         checked.append(f"{number} {family}{host}:{redis_port} port {port}{dup}")
-        # Omit the family, so that a name with only an IPv6 address is reached, too.
-        unchecked.append(f"{number} {host}:{redis_port}{dup}")
+        unchecked.append(f"{number} {family}{host}:{redis_port}{dup}")
         if family:
             by_name.append(checked[-1])
+            any_family.append(f"{number} {host}:{redis_port}{dup}")
             local_ports.add(redis_port)
     yield _HEAD + (_NAMES if by_name else "")
     yield "frontend redis"
     yield f'    bind "${{KVS_BALANCER-{BALANCER_HOST}:{BALANCER_PORT}}}"'
-    for backend in ("checked", "dns") if by_name else ("checked",):
+    for_names = ["dns", "unchecked", "unresolved"] if by_name else ["unchecked"]
+    *backends, last = "checked", *for_names
+    for backend in backends:
         yield f"    use_backend {backend} if {{ nbsrv({backend}) gt 0 }}"
-    yield "    default_backend unchecked\n"
-    yield f"backend checked\n    option allbackups\n{CHECKS}{TLS_CHECKS}"
+    yield f"    default_backend {last}\n"
+    yield f"backend checked\n{CHECKS}{TLS_CHECKS}"
     yield from (f"    server primary-{one} {DEAD_AFTER}" for one in checked)
+    yield from (f"    server main-{one} backup {DEAD_AFTER}" for one in checked)
     yield from (f"    server ready-{x} backup inter 5s {DEAD_AFTER}" for x in checked)
     if by_name:
         yield _BY_DNS
-        yield from (f"    server ready-{one} {DEAD_AFTER}" for one in by_name)
+        yield from (f"    server main-{one} {DEAD_AFTER}" for one in by_name)
+        yield from (f"    server ready-{one} backup {DEAD_AFTER}" for one in by_name)
     yield "\n# If all checks fail, clients wait for a node that accepts connections."
     yield "backend unchecked"
     yield from (f"    server any-{one} {DEAD_AFTER}" for one in unchecked)
     if by_name:
+        yield "\n# If no name has an IPv4 address.\nbackend unresolved"
+        yield from (f"    server any-{one} {DEAD_AFTER}" for one in any_family)
         yield _LOCAL
     for local in sorted(local_ports):
         yield f"    server local-{local} 127.0.0.1:{local} backup {DEAD_AFTER}"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from twisted_kvs.client.arguments import env_variable
@@ -19,6 +19,11 @@ _NODE = re.compile(
 _IPV4 = re.compile(r"[0-9.]+")
 _PORTS = {"http": 80, "https": 443}
 _FORMS = "host:port, as in 10.0.0.21:8080, or a URL with http or https"
+MAIN = 0
+"""The rank of the side of a partition that has the majority."""
+FALLBACK_S = 30.0
+"""For how long a client uses a fallback side before it looks for a better one again.
+Each look delays a call, since the other nodes are probably silent."""
 DEMO_NODES = 4
 DEMO_PORT = 8081
 NODES_DEFAULT = ",".join(
@@ -103,6 +108,7 @@ class Nodes:
         self.has_answered = False
         """Whether any node has ever answered this client."""
         self._timed_out_at: dict[NodeAddress, float] = {}
+        self._fallback = MAIN, 0.0
         self.group_ports = {node.url: GroupPorts(node.url) for node in given}
 
     def note_answer(self) -> None:
@@ -113,6 +119,18 @@ class Nodes:
     def first(self) -> NodeAddress:
         """The node to try next."""
         return self._order[0]
+
+    def __iter__(self) -> Iterator[NodeAddress]:
+        return iter(self._order)
+
+    def accepted_rank(self, now: float) -> int:
+        """Return the rank of the worst side of a partition that may answer."""
+        rank, until = self._fallback
+        return rank if now < until else MAIN
+
+    def accept_rank(self, rank: int, now: float) -> None:
+        """Use a side of this rank for ``FALLBACK_S``: no better one was reached."""
+        self._fallback = rank, now + FALLBACK_S
 
     def __len__(self) -> int:
         return len(self._order)

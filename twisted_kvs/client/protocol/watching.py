@@ -34,7 +34,7 @@ from twisted_kvs.client.results import (
     decode_key,
     with_details,
 )
-from twisted_kvs.core.errors import KVSError, Unanswered
+from twisted_kvs.core.errors import FallbackSide, KVSError, Unanswered
 
 from .session import (
     ANSWER_S,
@@ -141,6 +141,7 @@ class ChangeFeed:
         nodes, now = self._session.nodes, self._session.now
         until = now() + self._session.timeout_s
         failures: dict[str, str] = {}
+        turned_away = 0
         while not self._ready_batches:
             node = self._node or (yield from self._session.choose(ANSWER_S))
             try:
@@ -148,6 +149,9 @@ class ChangeFeed:
                     yield from self._listen(node)
                 else:
                     yield from self._receive(SILENT_S)
+            except FallbackSide as error:
+                turned_away, limit = turned_away + 1, now() + self._session.timeout_s
+                yield from self._session.find_side(node, error.rank, turned_away, limit)
             except (BadResponse, NoNodeReached, Unanswered, *NOT_EXECUTED) as error:
                 self._node = None
                 failures[node.url] = str(error)

@@ -81,6 +81,13 @@ class EagerSender:
                         socket.IPPROTO_TCP, option, _KEEPALIVE_OPTIONS[name]
                     )
 
+    def receive_buffer_bytes(self) -> int:
+        """Return the size of the kernel's buffer for input; 0 without a socket."""
+        if self._socket is not None:
+            with suppress(OSError):
+                return self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF)
+        return 0
+
     def undelivered_bytes(self) -> int:
         """
         Return the bytes in Twisted's send buffer, and on Linux those that TCP has not

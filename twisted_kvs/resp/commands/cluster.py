@@ -18,6 +18,7 @@ from typing import NamedTuple
 from twisted_kvs.commands.args import Args
 from twisted_kvs.commands.replies import OK, RedisError, Reply, Verbatim
 from twisted_kvs.core.causality import Name
+from twisted_kvs.core.errors import CUT_OFF
 from twisted_kvs.resp.client import RedisClient
 from twisted_kvs.resp.topology.shards import Shard
 from twisted_kvs.slots import SLOTS, WHOLE, SlotRange, slot_of
@@ -149,6 +150,8 @@ async def cluster(client: RedisClient, args: Args) -> Reply:
         case word, [] if word in _DESCRIPTIONS:
             if obstacle := shared.topology.master.obstacle():
                 raise RedisError(f"CLUSTERDOWN {obstacle}; ask another node")
+            if shared.topology.fallback.turns_away(client.number, client.address):
+                raise RedisError(f"CLUSTERDOWN {CUT_OFF}")
             shards = await shared.topology.shards.describe(client.own_address)
             described = list(map(_describe, SlotRange.all_of(groups), shards))
             return _DESCRIPTIONS[word](client, described)

@@ -15,7 +15,7 @@ from twisted_kvs.commands.replies import (
     Reply,
 )
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.errors import NotServing
+from twisted_kvs.core.errors import CUT_OFF, NotServing
 from twisted_kvs.resp.client import RedisClient
 from twisted_kvs.resp.topology.master import SERVICE, Address
 
@@ -47,6 +47,13 @@ def _describe(client: RedisClient, name: Name, address: Address) -> Reply:
     return {name.encode(): str(value).encode() for name, value in fields.items()}
 
 
+async def _find(client: RedisClient) -> tuple[Name, Address] | None:
+    topology = client.shared.topology
+    if topology.fallback.turns_away(client.number, client.address):
+        return None
+    return await topology.master.find(client.own_address)
+
+
 async def sentinel(client: RedisClient, args: Args) -> Reply:
     """SENTINEL: name the master, as a Redis Sentinel does; refused with groups."""
     topology = client.shared.topology
@@ -58,19 +65,20 @@ async def sentinel(client: RedisClient, args: Args) -> Reply:
         )
     match args.take().upper(), args.rest():
         case b"GET-MASTER-ADDR-BY-NAME", [name]:
-            found = await master.find(client.own_address) if name == SERVICE else None
+            found = await _find(client) if name == SERVICE else None
             if found is None:
                 return NoArray()
             _, (host, port) = found
             return [host.encode(), b"%d" % port]
         case b"MASTERS", []:
             # Never fail: after an error, some clients ask no other Sentinel.
-            found = await master.find(client.own_address)
+            found = await _find(client)
             return [_describe(client, *found)] if found else []
         case b"MASTER", [name] if name == SERVICE:
-            if found := await master.find(client.own_address):
+            if found := await _find(client):
                 return _describe(client, *found)
-            raise NotServing(f"{master.obstacle()}; ask another node")
+            obstacle = master.obstacle()
+            raise NotServing(f"{obstacle}; ask another node" if obstacle else CUT_OFF)
         case ((b"SLAVES" | b"REPLICAS" | b"SENTINELS"), [name]) if name == SERVICE:
             return []
     raise RedisError(f"ERR expected a question about the master {SERVICE.decode()}")

@@ -61,6 +61,15 @@ class InputMemory:
             body_bytes.give_back(self.reserved - length)
         self.reserved = length
 
+    def spare_bytes(self) -> int:
+        """
+        Return how much more input the connection can take, and stay within half of its
+        own limit and of that for all clients.
+        """
+        all_max = self._state.settings.body_bytes_in_flight_max
+        all_spare = all_max // 2 - self._state.clients.body_bytes.used
+        return min(all_spare, all_max // PIPELINE_SHARE // 2 - self.reserved)
+
     def check_pipeline(self, length: int) -> None:
         """Raise ``TooLarge`` if a client that reads no replies has sent too much."""
         settings = self._state.settings

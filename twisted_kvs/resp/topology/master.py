@@ -13,13 +13,16 @@ Rule: R23, the primary.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
+from msgspec.structs import replace
 from twisted.internet.defer import ensureDeferred
 
 from twisted_kvs.commands.replies import Pushed
 from twisted_kvs.core.causality import Name
+from twisted_kvs.core.cluster.sides import MAIN
 from twisted_kvs.core.messages.peer import RedisAddress
 from twisted_kvs.core.names import is_name, split_name
 from twisted_kvs.limits.admission import PortState
@@ -40,6 +43,11 @@ asks just after its master has died, and does not ask again for a second.
 """
 SILENCE_CACHE_S = 0.1
 """How long a peer that has missed a probe is not named to cluster clients."""
+REPEAT_S = 3.0
+"""
+``+switch-master`` is repeated so long after a node has fallen silent.  That node may be
+cut off, and has then named itself to the same subscribers, which obey the last message.
+"""
 
 Address = tuple[str, int]
 
@@ -73,7 +81,10 @@ class Master:
         self._node_has_gone = False
         """Whether ``+switch-master`` is yet to be published for a node that has
         gone."""
-        node.peers.announce(lambda: None if state.draining else own)
+        self._repeats_at = math.inf
+        self.has_cluster_clients = False
+        """Whether a cluster client has asked this node or a peer for the master."""
+        node.peers.announce(lambda: None if state.draining else self.own)
 
     def obstacle(self) -> str | None:
         """Return why this node cannot be the master, such as a drain; else None."""
@@ -103,6 +114,9 @@ class Master:
         silent master.
         """
         node = self._node
+        if not self.own.has_cluster_clients:
+            self.own = replace(self.own, has_cluster_clients=True)
+            self.has_cluster_clients = True
         master, silent = node.me, set()
         for name in node.primary_order.of(node.members.sites.own).queue():
             if name == node.me:
@@ -218,7 +232,16 @@ class Master:
         # Publish when any node has gone: it may have named itself as master, and cannot
         # tell its clients.
         self._node_has_gone |= not self._present <= present
+        side, now = self._node.side, self._node.runtime.now()
+        if any(name not in alive for name, _ in self._present):
+            self._repeats_at = now + REPEAT_S
+        elif now >= self._repeats_at:
+            self._repeats_at = math.inf
+            is_cut = any(map(side.may_run, members.peers - alive))
+            self._node_has_gone |= is_cut and side.rank == MAIN
         self._present = present
+        addresses = filter(None, map(peers.redis_address, alive))
+        self.has_cluster_clients |= any(one.has_cluster_clients for one in addresses)
         if not self._channels:
             self._published, self._node_has_gone = self._primary(), False
         elif not self._is_publishing:

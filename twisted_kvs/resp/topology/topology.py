@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping
 from twisted_kvs.node_api import NodeApi
 from twisted_kvs.resp.subscriptions.channels import Deliver
 
+from .fallback import Fallback
 from .master import Address, Master
 from .routing import SlotRouter
 from .shards import Shards
@@ -22,9 +23,11 @@ from .shards import Shards
 class Topology:
     """Decides which kind of Redis server this node appears to be."""
 
-    def __init__(self, node: NodeApi, master: Master, shards: Shards) -> None:
+    def __init__(
+        self, node: NodeApi, master: Master, shards: Shards, fallback: Fallback
+    ) -> None:
         self._members = node.members
-        self.master, self.shards = master, shards
+        self.master, self.shards, self.fallback = master, shards, fallback
         self.has_groups = shards.slot_range.groups > 1
         self.mode = "cluster" if self.has_groups else "standalone"
         """The server mode that INFO and HELLO report."""
@@ -43,6 +46,11 @@ class Topology:
         was removed, or is still joining, reports another role.
         """
         return not (self._members.removed or self._members.joining)
+
+    @property
+    def has_cluster_clients(self) -> bool:
+        """Whether clients of Redis Cluster may be among this node's clients."""
+        return self.has_groups or self.master.has_cluster_clients
 
     def check(self, clients: Callable[[], Mapping[Deliver, Address]]) -> None:
         """

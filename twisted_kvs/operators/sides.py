@@ -1,0 +1,91 @@
+"""
+Says which side of a partition this node is on, for all ways in which clients fail over.
+
+Each side of a partition has a primary.  An application that reaches both would work on
+two data sets::
+
+    node 2 loses nodes 0 and 1; the balancer reaches all three, and finds two primaries
+    INCR n    on a new connection, at node 0: 1
+    INCR n    on a new connection, at node 2: 1
+
+Node 2 cannot simply refuse clients: the other nodes may be dead, or its clients may be
+cut off with it.  Only a client can find that out.  So the node tells it the rank of its
+side (``core/cluster/sides.py``), and the client uses the best side that it reaches.
+
+A balancer learns the rank from ``web/operators/health_api.py``, and the Python client
+from ``web/port/connections.py``.  Redis clients compare no ranks, so
+``resp/topology/fallback.py`` sends them away to look.
+
+The cases are in ``tests/operators/test_sides.py``.
+
+Rules: R23, the primary; R39, sites.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from attrs import define
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.cluster.sides import MAIN, side_rank
+from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.runtime.environment import Runtime
+
+
+@define(eq=False, repr=False, slots=False)
+class Side:
+    """This node and the members that it reaches, as of the last round."""
+
+    _runtime: Runtime
+    _members: Members
+    _replica_set: ReplicaSet
+    _primary_order: PrimaryOrder
+
+    def __attrs_post_init__(self) -> None:
+        self.rank = MAIN
+        self.rivalled_since: float | None = None
+        """Since when a better side may be running; None on the main side, and if too
+        many of the missing members are known to have stopped."""
+
+    def beat(self) -> None:
+        """Rank this node's side; call it in each round."""
+        members = self._members
+        side = set(filter(members.reaches, members.alive()))
+        missing = members.peers - side
+        rank = self._rank_of(side) if missing else MAIN
+        if rank == MAIN and self.rank != MAIN and self._has_second_primary(side):
+            return
+        self.rank = rank
+        if rank == MAIN or self._rank_of(set(filter(self.may_run, missing))) >= rank:
+            self.rivalled_since = None
+        elif self.rivalled_since is None:
+            self.rivalled_since = self._runtime.now()
+
+    def _rank_of(self, side: Collection[Name]) -> int:
+        members = self._members
+        sites, order = members.sites, members.view.order
+        local = list(filter(sites.is_local, order))
+        if sites.own:
+            # A member that was never heard has no known site, and may be at this one.
+            local = [n for n in order if members.site_of(n) in ("", sites.own)]
+        return side_rank(side, order, local=local)
+
+    def may_run(self, name: Name) -> bool:
+        """Whether a peer has neither announced its stop, nor closed its port."""
+        peer = self._members.peer(name)
+        return not (peer.is_stopping or (peer.unreachable and peer.refused))
+
+    def _has_second_primary(self, side: Collection[Name]) -> bool:
+        """
+        Whether the sides of a healed partition still have a primary each, because one
+        has yet to copy the writes of the other.
+        """
+        order = self._primary_order
+        return not order.held_back.isdisjoint(side) or any(
+            order.first in self._replica_set.of(name).held_back
+            for name in side
+            if name != self._members.me
+        )
