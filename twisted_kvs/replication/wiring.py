@@ -153,6 +153,7 @@ class ReplicationParts(Parts):
             committer,
             self.large_values,
             self.pulls,
+            self.standing.old_disks,
             self.delta_receiver,
         )
 

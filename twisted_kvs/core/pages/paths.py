@@ -36,7 +36,7 @@ from typing import TypeAlias
 from twisted_kvs.core.crdt.contents import FIELD_TTLS_PREFIX
 from twisted_kvs.core.crdt.heads import DEPTH_MAX
 from twisted_kvs.core.crdt.state import History, State
-from twisted_kvs.core.keys.rows import rows_of
+from twisted_kvs.core.keys.rows import ROWS, head_of, rows_of
 from twisted_kvs.core.settings import PageSize
 
 DIGITS = "0123"
@@ -121,6 +121,11 @@ def spans_from(spans: Iterable[Span], position: int) -> list[Span]:
 def pages_of(key: str, tree: bytes) -> str:
     """Return the prefix of the rows of a tree."""
     return rows_of(key) + PAGE + tree.hex()
+
+
+def is_page(key: str) -> bool:
+    """Return whether a stored key is that of a page."""
+    return key[0] == ROWS and key.startswith(rows_of(head_of(key)) + PAGE)
 
 
 def parse_page_name(text: str) -> tuple[bytes, str]:

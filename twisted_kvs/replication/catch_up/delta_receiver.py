@@ -136,6 +136,7 @@ class DeltaReceiver:
     async def _take_one_part(
         self, peer: Name, delta: Delta, asked_at: float | None
     ) -> bool:
+        self.standing.old_disks.before_merging(delta.versions)
         commit = self.replica.apply_delta(delta)
         if commit is None:
             return False
@@ -218,7 +219,9 @@ class DeltaReceiver:
         size = 2 * self.runtime.settings.fold_versions
         for at in range(0, len(versions) or 1, size):
             dots = live if at + size >= len(versions) else None
-            commit = self.replica.staging.add(stage, versions[at : at + size], dots)
+            part = versions[at : at + size]
+            self.standing.old_disks.before_merging(part)
+            commit = self.replica.staging.add(stage, part, dots)
             await self.committer.durable(commit)
 
     async def _resume(self, peer: Name, stage: Stage) -> Delta:

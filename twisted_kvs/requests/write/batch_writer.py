@@ -72,6 +72,9 @@ class BatchWriter:
             before = {
                 key: replica.antichains.applied(key) for key, _, _ in batch.values
             }
+        if batch.edited or batch.renewed:
+            old_disks = self.standing.old_disks
+            old_disks.before_changing(batch.values, batch.edited, batch.renewed)
         written = replica.put_together(
             batch.values,
             Payload(join(batch.vector, first.upto, seen), batch.lamport),

@@ -98,6 +98,7 @@ class LongBatches:
         """Create the versions of a long step's writes, ready to be applied."""
         batch, values = edits.batch, edits.values
         replica, committer = self._replica, self._committer
+        old_disks = self._batch_writer.standing.old_disks
         for key, _, _ in () if step.snapshot.had_all else values:
             await step.wait_for_time()
             versions.follow(key)
@@ -109,6 +110,7 @@ class LongBatches:
             if at % _PREFETCHED_KEYS == 0:
                 upcoming = values[at : at + _PREFETCHED_KEYS]
                 replica.antichains.prepare([key for key, _, _ in upcoming])
+            old_disks.before_changing([write], batch.edited, batch.renewed)
             versions.mint(write, batch.renewed, batch.edited)
             is_full = len(versions.versions) >= part_max or versions.size > LARGE_BYTES
             if is_staged and (is_full or at == len(values) - 1):

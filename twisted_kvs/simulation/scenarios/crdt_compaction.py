@@ -1,7 +1,7 @@
 """
 Scenarios in which CRDTs are changed while compaction drops their history.
 
-Rule: R34, garbage collection in CRDTs.
+Rules: R10, floor and full join; R34, garbage collection in CRDTs.
 """
 
 from __future__ import annotations
@@ -10,10 +10,14 @@ from random import Random
 
 from attrs import define
 
+from twisted_kvs.core.versions import visible
 from twisted_kvs.simulation.checks.crdts import COUNTER, HASH, SET
 from twisted_kvs.simulation.faults.injector import FaultInjector
+from twisted_kvs.simulation.model.crdt_spec import numbers_of
 from twisted_kvs.simulation.testbed import Testbed, operation
+from twisted_kvs.simulation.violation import Violation
 from twisted_kvs.simulation.workloads.crdt_clients import NAMES, CrdtClients
+from twisted_kvs.simulation.world.cluster import Process
 
 from .replication import COMPACTED_S, REPLICATED_S, REPORTED_S
 
@@ -145,13 +149,38 @@ class CrdtScenarios:
 
     @operation
     def change_in_old_backup(self, node: int, key: int) -> None:
-        """A node starts from an old backup, and changes a CRDT deleted since."""
+        """
+        A node starts from an old backup, and changes a CRDT deleted since.  A replica
+        that has compacted the delete must never show the deleted item again.
+        """
         self._crdt_clients.add(node, key)
         self._advance(REPLICATED_S)
         self._injector.backup(node)
         self._delete(node, key)
-        self._advance(REPORTED_S)
+        self._advance(COMPACTED_S)
+        witnesses = self._have_compacted(name := self._crdt_clients.key(key))
         self._injector.cut_off(node)
         self._injector.restore(node)
         self._crdt_clients.add(node, key, "y")
         self._injector.heal()
+        self._advance(PULLED_S)
+        for process in self._testbed.cluster.processes:
+            if process in witnesses and process.node.replica.holds_all:
+                read = process.node.replica.antichains.durable
+                whole = self._testbed.monitor.pages.whole(visible(read(name)), read)
+                self._testbed.events["changed in an old backup"] += 1
+                if "x" in numbers_of(whole):
+                    problem = f"{process.name} shows a deleted item of {name} again"
+                    raise Violation("merging", problem)
+
+    def _have_compacted(self, key: str) -> list[Process]:
+        """Return the replicas with all writes, if nothing is left of a key anywhere."""
+        testbed, cluster = self._testbed, self._testbed.cluster
+        disks = [disk for name in testbed.names for disk in testbed.disks(name)]
+        if any(row.key == key for disk in disks for row in disk.rows()):
+            return []
+        return [
+            process
+            for process in cluster.processes
+            if testbed.has_all(process.node) and not process.node.replica.cuts.heard
+        ]
