@@ -101,6 +101,12 @@ class Host:
         ]
         self.namespace.run("nft", "-f", "-", feed="\n".join(commands))
 
+    def reject(self, others: Iterable[Host]) -> None:
+        """Answer all packets of these hosts as if the port were closed."""
+        for other in others:
+            rule = f"add rule inet faults input ip saddr {other.address}"
+            self.namespace.run("nft", "-f", "-", feed=f"{rule} meta l4proto tcp reject")
+
     def dropped(self) -> int:
         """Count the packets that were dropped: whether a cut did anything."""
         listed = self.namespace.run(

@@ -111,13 +111,22 @@ class PartitionTests(SidesCase):
         """Apart from the others, since a command fails to make this client move."""
         self.check_both_sides("cluster")
 
-    def check_both_sides(self, *ways: str) -> None:
+    def test_a_firewall_that_rejects(self) -> None:
+        """The other nodes seem to have closed their ports."""
+        self.check_both_sides("balancer", "sentinel", rejects=True)
+
+    def check_both_sides(self, *ways: str, rejects: bool = False) -> None:
         every = self.clients([self.primary, *self.others])
         makers = {way: every[way] for way in ways}
         old = {way: make() for way, make in makers.items()}
         for way, write in old.items():
             write(way)
-        self.network.cut([self.primary], self.others)
+        if rejects:
+            self.primary.reject(self.others)
+            for other in self.others:
+                other.reject([self.primary])
+        else:
+            self.network.cut([self.primary], self.others)
         time.sleep(MOVED_S)
         wrong = set()
         for way, make in makers.items():

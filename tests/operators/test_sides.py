@@ -65,6 +65,17 @@ class RankTests(SideCase):
         side = self.node(3).side
         self.assertEqual((side.rank, side.rivalled_since), (3, None))
 
+    def test_members_that_fell_silent_before_they_refused_may_run(self) -> None:
+        """So does a firewall that rejects packets appear: open connections hang."""
+        self.split("012", "3")
+        for name in self.names[:3]:
+            self.cluster.kill(name)
+        self.simulation.injector.heal()
+        self.cluster.advance(6)
+        members = self.node(3).members
+        self.assertTrue(all(members.peer(name).refused for name in members.peers))
+        self.assertIsNotNone(self.node(3).side.rivalled_since)
+
     def test_no_second_primary_on_the_main_side_during_a_heal(self) -> None:
         for lone, others in ("0", "123"), ("2", "013"):
             self.split(lone, others)

@@ -76,7 +76,8 @@ class Side:
     def may_run(self, name: Name) -> bool:
         """Whether a peer has neither announced its stop, nor closed its port."""
         peer = self._members.peer(name)
-        return not (peer.is_stopping or (peer.unreachable and peer.refused))
+        has_crashed = peer.unreachable and peer.refused and not peer.has_hung
+        return not (peer.is_stopping or has_crashed)
 
     def _has_second_primary(self, side: Collection[Name]) -> bool:
         """
