@@ -200,7 +200,7 @@ class LostRowTests(SynchronousTestCase):
         return [lost_elements(one, QUEUE, oracle) for one in cluster.processes]
 
     def test_accepted(self) -> None:
-        """LLEN may count the element, and the last pop removes it."""
+        """LLEN does not count the element, and the last pop removes it."""
         self.simulation.run([])
         *_, last = [c for c in self.simulation.workers.calls if c.jobs]
         self.assertEqual(last.jobs, [1, 3])

@@ -17,6 +17,7 @@ from twisted_kvs.commands.node_state.step_context import Lua, NodeParts, StateRe
 from twisted_kvs.core.gc.key_counts import KeyCounts
 from twisted_kvs.core.keys.rows import head_of
 from twisted_kvs.core.queries.linked_keys import LinkedKeys
+from twisted_kvs.core.replica.crdt_editor import process_of, writer_of
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Antichain
 from twisted_kvs.requests.site_rules import SiteRules
@@ -44,6 +45,7 @@ def node_parts(
         page_size=runtime.settings.page_size,
         holds=may_use,
         is_stable=replica.is_stable,
+        may_lack=partial(_may_lack, replica),
         sealed_keys=replica.sealed_keys,
         stored_counts=stored_counts,
         reads=replica.recent_reads,
@@ -52,6 +54,13 @@ def node_parts(
         entry_offset=site_rules.entry_offset,
         linked=linked_keys,
     )
+
+
+def _may_lack(replica: Replica, writer: bytes) -> bool:
+    if not replica.has_all():
+        return True
+    cuts = replica.cuts.known
+    return bool(cuts) and process_of(writer) in map(process_of, map(writer_of, cuts))
 
 
 def durable_state(replica: Replica) -> StateReader:

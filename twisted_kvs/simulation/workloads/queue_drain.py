@@ -134,9 +134,6 @@ class QueueDrain:
             if row.key.startswith(prefix)
         ]
 
-    def _lost_elements(self, process: Process, key: str) -> int:
-        return lost_elements(process, key, self.testbed.monitor.oracle)
-
     def _unstable_head(self) -> str | None:
         """
         Describe the head of a list that names lost elements and is not stable; None if
@@ -145,18 +142,16 @@ class QueueDrain:
         A head is stable once all members have reported it.  Only then does a pop remove
         such elements.
         """
+        oracle = self.testbed.monitor.oracle
         for process in self._replicas():
             for key in _LISTS:
                 is_stable = process.node.replica.is_stable
-                if self._lost_elements(process, key) and not is_stable(key):
+                if lost_elements(process, key, oracle) and not is_stable(key):
                     return f"the head of {key} is not stable at {process.name}"
         return None
 
     def _compare_replicas(self) -> None:
-        """
-        Check that all replicas show the same lists, and that LLEN counts them.  It may
-        also count elements whose rows are lost writes, since it reads few rows.
-        """
+        """Check that all replicas show the same lists, and that LLEN counts them."""
         shown: dict[str, object] = {}
 
         def read(process: Process) -> Script:
@@ -165,10 +160,8 @@ class QueueDrain:
                 length = yield call_of(Act.READ, key, f"LLEN {key}")
                 items = yield (call := call_of(Act.READ, key, f"LRANGE {key} 0 -1"))
                 self.testbed.verdicts.count("queues: replicas")
-                size, lost = len(call.jobs), self._lost_elements(process, key)
                 with checking("queues"):
-                    lengths = range(size, size + lost + 1)
-                    assert length in lengths, f"LLEN is {length}: {call}"
+                    assert length == len(call.jobs), f"LLEN is {length}: {call}"
                     assert shown.setdefault(key, items) == items, f"differs: {call}"
 
         for process in self._replicas():
