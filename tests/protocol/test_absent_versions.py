@@ -50,6 +50,7 @@ class ExpiredTests(CappedCase):
         """A member for which the value has not expired counts an eviction."""
         self.ask("SET", "key", VALUE, "EX", 1)
         self.cluster.advance(16)
+        self.trust_own_clocks()
         self.cluster.set_skew(self.names[2], -50 * 10**6)
         self.heal()
         self.assertEqual([self.figures(at)["evicted_keys"] for at in (0, 2)], [0, 1])

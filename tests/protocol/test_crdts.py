@@ -250,6 +250,7 @@ class SealTests(MergingCase):
         for key in "ab":
             self.ask(0, f"SET {key} v EXAT {expires_s}")
         self.remove()
+        self.trust_own_clocks()
         self.cluster.set_skew(self.names[2], -3600 * 10**6)
         compactor = self.node(0).replication.compactor
         self.cluster.advance(2 * REMOVED_S, until=lambda: compactor.seals > 0)

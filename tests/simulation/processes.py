@@ -33,6 +33,7 @@ from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.runtime.environment import Runtime
+from twisted_kvs.runtime.wall_clock import WallClock
 from twisted_kvs.storage.committer import Committer
 
 SETTINGS = Settings(delta_part_versions_max=2, fold_versions=1, value_bytes_max=64)
@@ -98,7 +99,7 @@ class Process:
             boot_id=rng.getrandbits(64),
             settings=SETTINGS,
             clock=world.clock,
-            wall_us=lambda: 0,
+            wall_clock=WallClock(lambda: 0, world.clock.seconds),
             cpu_s=lambda: 0.0,
             rng=rng,
         )

@@ -351,7 +351,7 @@ class StateTests(MetricsCase):
     def test_a_clock_that_is_wrong(self) -> None:
         """The metrics show how far the clock of each peer is ahead."""
         self.open(3)
-        self.cluster.skew_us[self.names[1]] = 5_000_000
+        self.cluster.set_skew(self.names[1], 5_000_000)
         self.cluster.advance(3)
         ahead = self.samples("kvs_clock_ahead_seconds")
         self.assertAlmostEqual(ahead[self.names[1],], 5, places=1)

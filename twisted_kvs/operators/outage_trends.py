@@ -63,7 +63,7 @@ class OutageTrends:
     _primary_order: PrimaryOrder
 
     def __attrs_post_init__(self) -> None:
-        replica, wall_us = self._replica, self._runtime.wall_us()
+        replica, wall_us = self._replica, self._runtime.wall_clock.own_us()
         self.blocked_since = {
             name: self._runtime.moment(max(0, wall_us - since_us) / 1e6)
             for name, since_us in replica.blocked_since_us.items()

@@ -23,6 +23,7 @@ from twisted_kvs.core.settings import Settings
 from .clock import Stalls
 from .slices import Slices
 from .turn_budget import TurnBudget
+from .wall_clock import WallClock
 
 _T = TypeVar("_T")
 
@@ -57,9 +58,7 @@ class Runtime:
     """64 random bits that identify this process, so that peers notice a restart."""
     settings: Settings
     clock: IReactorTime
-    wall_us: Callable[[], int]
-    """Returns the wall clock in microseconds since the epoch; only for timestamps of
-    writes, the expiry of values and access tokens, and ``Moment``."""
+    wall_clock: WallClock
     cpu_s: Callable[[], float]
     """CPU time that the thread of the event loop has used, in seconds."""
     rng: random.Random
@@ -74,6 +73,9 @@ class Runtime:
     the other fingerprints if it signs with another of the cluster's secrets."""
     now: Callable[[], float] = field(init=False)
     """Returns monotonic seconds."""
+    wall_us: Callable[[], int] = field(init=False)
+    """Returns the time that TTLs and access tokens go by, in microseconds since the
+    epoch.  Timestamps and ``Moment`` use ``wall_clock.own_us`` instead."""
     turn: TurnBudget = field(init=False)
     """The time budget for clients' commands in each turn of the reactor."""
     stalls: Stalls = field(init=False)
@@ -84,6 +86,7 @@ class Runtime:
         Bind ``now`` directly to the clock's method, because every request calls it.
         """
         object.__setattr__(self, "now", self.clock.seconds)
+        object.__setattr__(self, "wall_us", self.wall_clock.now_us)
         object.__setattr__(self, "turn", TurnBudget(self.clock))
         stalls = Stalls(self.now, self.settings.gossip_interval_s)
         object.__setattr__(self, "stalls", stalls)
@@ -105,10 +108,12 @@ class Runtime:
 
     def moment(self, ago_s: float = 0.0) -> Moment:
         """Return the present moment, or an earlier one."""
-        return Moment(self.now() - ago_s, self.wall_us() - ago_s * 1e6)
+        return Moment(self.now() - ago_s, self.wall_clock.own_us() - ago_s * 1e6)
 
     def passed_s(self, since: Moment) -> float:
         """Return the seconds since a moment, by the clock that has advanced further."""
         return max(
-            self.now() - since.steady_s, (self.wall_us() - since.wall_us) / 1e6, 0.0
+            self.now() - since.steady_s,
+            (self.wall_clock.own_us() - since.wall_us) / 1e6,
+            0.0,
         )

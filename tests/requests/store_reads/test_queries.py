@@ -25,6 +25,7 @@ from twisted_kvs.requests.store_reads.listing_throttle import (
     ListingThrottle,
 )
 from twisted_kvs.runtime.environment import Runtime
+from twisted_kvs.runtime.wall_clock import WallClock
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Answer
 
@@ -258,7 +259,7 @@ def make_pace(clock: Clock, busy: float) -> ListingThrottle:
         boot_id=1,
         settings=Settings(),
         clock=clock,
-        wall_us=lambda: 0,
+        wall_clock=WallClock(lambda: 0, clock.seconds),
         cpu_s=lambda: clock.seconds() * busy,
         rng=random.Random(1),
     )

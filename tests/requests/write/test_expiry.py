@@ -74,6 +74,7 @@ class ExpiryTests(ChangeCase):
 
     def test_a_delete_holds_for_nodes_whose_clocks_are_behind(self) -> None:
         """A delete also removes the value for nodes where it has not expired yet."""
+        self.trust_own_clocks()
         self.cluster.skew_us[self.names[0]] = HOUR_US
         self.lend(1, "k", 60)
         self.cluster.advance(0.1)
@@ -95,6 +96,7 @@ class ExpiryTests(ChangeCase):
 
     def test_it_is_removed_when_all_clocks_have_passed(self) -> None:
         """An expired value stays on disk while the clock of one node is behind."""
+        self.trust_own_clocks()
         self.cluster.skew_us[self.names[1]] = -HOUR_US
         self.lend(0, "k", 10)
         self.cluster.advance(60)

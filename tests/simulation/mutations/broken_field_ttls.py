@@ -75,13 +75,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R63",
-        "the primary trusts its clock against all peers",
-        "if len(peers) < 2:",
-        "if True:",
-        f"{WHOLE}a_clock_far_ahead",
-    ),
-    Mutation(
-        "R63",
         "the tombstones of fields are never swept",
         " or (due[0] > 0 and may_sweep)",
         "",

@@ -97,7 +97,7 @@ MUTATIONS = (
     Mutation(
         "R25",
         "the wall clock does not show that a virtual machine was paused",
-        "(self.wall_us() - since.wall_us) / 1e6",
+        "(self.wall_clock.own_us() - since.wall_us) / 1e6",
         "0.0",
         History("suspend_vm node=n0"),
         also=((" or self.wall_us < other.wall_us", ""),),
@@ -247,8 +247,8 @@ MUTATIONS = (
     Mutation(
         "R27",
         "a value is removed when it has expired by one clock",
-        "min([self._runtime.wall_us(), *clocks_us])",
-        "self._runtime.wall_us()",
+        "min([clock.own_us(), clock.now_us(), *clocks_us])",
+        "clock.own_us()",
         History(
             "skew node=n0 seconds=3600; put_with_ttl node=n1 seconds=5; "
             "advance milliseconds=2500; advance milliseconds=2500"

@@ -41,7 +41,7 @@ MUTATIONS = (
     Mutation(
         "R2",
         "timestamps never decrease",
-        "ts = min(max(wall_us, 0), COUNTER_MAX)",
+        "ts = min(max(wall_us + self.editor.clock_ahead_us, 0), COUNTER_MAX)",
         "old = [v for w in writes for v in self.antichains.applied(w[0])]\n"
         "        ts = max([wall_us, *(v.ts + 1 for v in old)])",
         "tests.core.replica.test_replica.WriteTests."

@@ -351,7 +351,8 @@ class Compactor:
             self._replica_set.of(peer).wall_us
             for peer in sorted(self._members.peers - absent)
         ]
-        return min([self._runtime.wall_us(), *clocks_us])
+        clock = self._runtime.wall_clock
+        return min([clock.own_us(), clock.now_us(), *clocks_us])
 
     async def _pass(self, goal: CompactionGoal, passed_us: int) -> None:
         runtime, passes = self._runtime, self._passes

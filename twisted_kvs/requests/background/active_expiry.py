@@ -41,7 +41,6 @@ from twisted.internet.defer import ensureDeferred
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from twisted_kvs.cluster.members import Members
 from twisted_kvs.commands.replies import Reply
 from twisted_kvs.core.causality import Dot, covers
 from twisted_kvs.core.crdt.state import DUE_BYTES, pack_due
@@ -50,7 +49,6 @@ from twisted_kvs.core.keys.rows import head_of
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.metrics import Metric, counter
 from twisted_kvs.replication.primary import PrimaryOrder
-from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.api import END, START, Cursor
 from twisted_kvs.storage.sqlite.store import SqliteStorage
@@ -59,8 +57,6 @@ from twisted_kvs.storage.sqlite.tables.due_index import UNKNOWN, DueVersion
 PAUSE_FACTOR, PAUSE_MAX_S = 2, 0.2
 """After each request, the node pauses twice as long as it took, up to this limit.  So
 a mass expiry leaves most of each replica's time to clients."""
-CLOCK_SLACK_S = 1.0
-"""The primary trusts its wall clock unless it is this far ahead of all its peers."""
 _Slice: TypeAlias = list[DueVersion]
 
 
@@ -102,8 +98,6 @@ class ActiveExpiry:
     _log = Logger()
 
     _runtime: Runtime
-    _members: Members
-    _replica_set: ReplicaSet
     _replica: Replica
     _storage: SqliteStorage
     _primary_order: PrimaryOrder
@@ -151,7 +145,7 @@ class ActiveExpiry:
         Write the hashes that have become due, and a slice of the backlog.  Return
         whether that slice has changed anything, so that another round is worthwhile.
         """
-        since_us, now_us = scan.until_us, self._now_us()
+        since_us, now_us = scan.until_us, self._runtime.wall_us()
         scan.until_us = now_us
         for has_expired in (False, True) if 0 < since_us < now_us else ():
             after = pack_due(since_us, has_expired=has_expired), END
@@ -168,18 +162,6 @@ class ActiveExpiry:
         with suppress(KVSError):  # The value stays queued; the backlog goes on.
             await self._write_large(scan)
         return has_written
-
-    def _now_us(self) -> int:
-        """
-        Return the time by the wall clock, or by that of the peers if all are behind it.
-        Otherwise one wrong clock would make all fields expire for good.
-        """
-        peers = self._members.alive() & self._members.peers
-        if len(peers) < 2:
-            return self._runtime.wall_us()
-        # Not ``clock_ahead_s``: it misses a jump of this clock until the next message.
-        reported_us = max([self._replica_set.of(name).wall_us for name in peers])
-        return min(self._runtime.wall_us(), reported_us + int(CLOCK_SLACK_S * 1e6))
 
     def _slices(self, after: tuple[bytes, Cursor], last: bytes) -> Iterator[_Slice]:
         """Return index entries in slices; a value in pieces is a slice of its own."""

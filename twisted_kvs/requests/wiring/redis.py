@@ -115,8 +115,6 @@ class RedisParts(Parts):
         )
         self.active_expiry = ActiveExpiry(
             runtime,
-            members,
-            replication.replica_set,
             replica,
             storage,
             replication.primary_order,

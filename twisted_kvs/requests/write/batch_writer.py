@@ -81,13 +81,19 @@ class BatchWriter:
             wall_us=batch.wall_us,
             renewed=batch.renewed,
             edited=batch.edited,
+            # The timestamp of an HTTP write is always the wall clock of its node.
+            outranks=first.waits and not first.transfer_s,
         )
         committer.correct(batch.size, [one.version for one in written])
-        records, at = [], 0
+        records, at, ahead_us = [], 0, replica.editor.clock_ahead_us
         for accepted in batch.accepted:
             versions = written[at : at + len(accepted.values)]
             at += len(versions)
-            records.append(executed := _executed(accepted, versions, batch.wall_us))
+            records.append(
+                executed := _executed(
+                    accepted, versions, batch.wall_us + ahead_us, ahead_us
+                )
+            )
             if executed.id:
                 replica.executed.add(executed)
         if first.options.hidden:
@@ -105,7 +111,7 @@ class BatchWriter:
         before = {key: long.snapshot.siblings(key) for key, _, _ in watched}
         batch.long_batch, last = long, long.apply()
         committer.expect(long.versions)
-        executed = _executed(batch.accepted[0], [last], batch.wall_us)
+        executed = _executed(batch.accepted[0], [last], long.ts, 0)
         if executed.id:
             replica.executed.add(executed)
         if self.on_minted:
@@ -174,7 +180,9 @@ class BatchWriter:
         accepted.result.callback(replace(outcome, copies=copies, fresh=fresh))
 
 
-def _executed(accepted: Accepted, written: list[Minted], wall_us: int) -> Executed:
+def _executed(
+    accepted: Accepted, written: list[Minted], ts: int, ahead_us: int
+) -> Executed:
     """
     Return the record of an executed write request, from which it and its retries are
     answered.
@@ -186,9 +194,7 @@ def _executed(accepted: Accepted, written: list[Minted], wall_us: int) -> Execut
         may_be_job = request.conditional
         replies = shortened(accepted.replies, LONG_BYTES_MAX if may_be_job else 0)
         statuses, reads = [DONE] * len(written), accepted.list_reads
-        return Executed(
-            request_id, accepted.digest, dot, wall_us, statuses, replies, reads
-        )
+        return Executed(request_id, accepted.digest, dot, ts, statuses, replies, reads)
     # The versions are in the order of the writes.
     statuses, at, count = [], 0, len(written) - accepted.blind_deletes
     for write in request.writes:
@@ -198,4 +204,6 @@ def _executed(accepted: Accepted, written: list[Minted], wall_us: int) -> Execut
             at += 1
         else:
             statuses.append(DONE if write.checks_only else NOTHING_TO_DELETE)
-    return Executed(request_id, accepted.digest, dot, first.ts, statuses)
+    return Executed(
+        request_id, accepted.digest, dot, first.ts, statuses, ahead_us=ahead_us
+    )

@@ -87,11 +87,13 @@ class Batcher:
             means = (committer.commit_error or DiskFull).means
             raise StorageFull(f"{means} and no other replica can be reached")
         payload, unusable = split_payload(self._replica, request.payload)
+        wall_us = self._runtime.wall_us()
+        self._replica.editor.set_clock_ahead(self._runtime.wall_clock.ahead_us)
         return OpenBatch(
             vector=payload.vector,
             lamport=payload.lamport,
             unusable=unusable,
-            wall_us=self._runtime.wall_us(),
+            wall_us=wall_us,
             was_fresh=self._standing.is_fresh,
         )
 

@@ -29,7 +29,8 @@ class AppliedBatch:
         self.vv: VersionVector = replica.applied.vv
         """The version vector of the writes that the batch has seen or made."""
         self.had_all = replica.has_all()
-        self.wall_us = self.ts = process.node.runtime.wall_us()
+        clock = process.node.runtime.wall_clock
+        self.wall_us, self.ts = clock.now_us(), clock.own_us()
         """``wall_us`` is the time that the commands saw; ``ts`` is the timestamp of
         their versions."""
         self.long_versions: dict[str, Version] = {}

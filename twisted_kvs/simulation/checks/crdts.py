@@ -278,7 +278,7 @@ class CrdtChecks:
 
     def _unexpired(self, known: Sequence[ModelVersion], bounds: Bounds) -> Bounds:
         """Return bounds in which a field is optional if it has expired by any clock."""
-        return self._fields(known, bounds).unexpired(self._oracle.latest_us())
+        return self._fields(known, bounds).unexpired(self._oracle.expired_us())
 
     def _new_model(self, process: Process, write: Write, now: int) -> ModelVersion:
         model = ModelVersion(write, latest_us=self._cluster.latest_us[process.name])
@@ -445,7 +445,7 @@ class CrdtChecks:
         Return the effects that had expired when compaction wrote ``seal``, the
         tombstone that replaces their versions.
         """
-        now_us = self._oracle.latest_us()
+        now_us = self._oracle.expired_us()
         known = self._known(seal.key, earlier_than(seal))
         live = self._oracle.live(seal.key, earlier_than(seal))
         bounds = self._unexpired(known, all_bounds := self.bounds(known, live))
@@ -705,7 +705,7 @@ class CrdtChecks:
         try:
             numbers = numbers_of(whole := self._pages.whole(shown, read))
             fields = self._fields(known, bounds)
-            now_us = self._oracle.latest_us()
+            now_us = self._oracle.expired_us()
             fields.unexpired(now_us, numbers).demand(numbers)
             if shown and fields.everywhere and not lacked:
                 self._check_expiries(shown, fields, _expiries(whole))

@@ -228,7 +228,7 @@ class PageChecks:
         Describe a page or head that a replica should sweep; None if there is none.
         """
         replicas = [p for p in self._cluster.processes if p.node.members.is_replica]
-        wall_us = min(self._cluster.wall_us(process.name) for process in replicas)
+        wall_us = min(process.node.runtime.wall_us() for process in replicas)
         for process in replicas:
             read = process.disk.versions
             for key in self._oracle.crdt_keys - set(process.foreign):
@@ -241,7 +241,7 @@ class PageChecks:
         return None
 
     def _unswept(self, key: str, read: Callable[[str], Antichain]) -> str | None:
-        shown = visible(read(key), wall_us=self._oracle.latest_us())
+        shown = visible(read(key), wall_us=self._oracle.expired_us())
         pages = self._tree(shown, read) if shown and is_paged(shown.value) else None
         if pages and not _items(pages):
             return "a head without items"

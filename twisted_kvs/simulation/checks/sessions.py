@@ -394,10 +394,10 @@ class ReadChecks:
         CRDT has expired by any node's clock.  A hash must lack the fields that had
         expired by all clocks when the request was ``sent``.
         """
-        wall_us = 0 if fields else self._oracle.latest_us()
+        wall_us = 0 if fields else self._oracle.expired_us()
         winner = visible(versions_of(live), wall_us=wall_us)
         value = self._pages.whole(winner, self._pages.at(vector))
-        first, last = self._cluster_time(sent), self._oracle.latest_us()
+        first, last = self._cluster_time(sent), self._oracle.expired_us()
         times = [at for at in expiries_of(value or b"").values() if first < at <= last]
         return any(
             self._shows(fields, without_expired(value, at)) for at in (first, *times)
@@ -409,7 +409,8 @@ class ReadChecks:
         passed_s = cluster.clock.seconds() - since + 0.002
         wall_us = min(cluster.wall_us(process.name) for process in cluster.processes)
         is_wrong = self._timeline.find((Cause.WRONG_CLOCK,), since=0.0)
-        return 0 if is_wrong else wall_us - int(passed_s * 1e6)
+        was_paused = any(process.clock.behind_s for process in cluster.processes)
+        return 0 if is_wrong or was_paused else wall_us - int(passed_s * 1e6)
 
     def _shows(self, fields: Fields, value: bytes | None) -> bool:
         if not (fields and value):

@@ -113,7 +113,7 @@ class DrivenCluster:
         """Return the stored form of the value that a replica shows."""
         name = self._names[self._plan.site(at)]
         siblings = self.cluster.nodes[name].replica.antichains.applied(key)
-        shown = visible(siblings, wall_us=self.cluster.wall_us(name))
+        shown = visible(siblings, wall_us=self.cluster.nodes[name].runtime.wall_us())
         return shown.value if shown else None
 
     def evict(self, at: int, key: str) -> bool:

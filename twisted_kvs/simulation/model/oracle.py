@@ -151,6 +151,8 @@ class Oracle:
         timestamps: see ``checks/crdts.py``."""
         self.latest_us: Callable[[], int] = lambda: 0
         """Returns the latest time that the wall clock of any node has ever shown."""
+        self.expired_us: Callable[[], int] = lambda: 0
+        """Returns the latest time that the TTLs of any node have ever gone by."""
 
     def mint(self, write: Write, foreign: Container[str] = ()) -> None:
         """
@@ -252,7 +254,7 @@ class Oracle:
         Return whether a read that finds this write may answer "no such key": it is a
         delete, or a value that has expired by some node's clock.
         """
-        return write.value is None or 0 < write.expires <= self.latest_us()
+        return write.value is None or 0 < write.expires <= self.expired_us()
 
     def upto(self, dots: Iterable[Dot]) -> dict[Actor, int]:
         """Return the smallest vector that covers these writes and their pasts."""

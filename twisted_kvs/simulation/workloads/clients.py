@@ -220,7 +220,7 @@ class Clients:
         if node is None:
             return
         name = self.key(key)
-        etag = node.replica.etag(name, wall_us=self.cluster.wall_us(node.me))
+        etag = node.replica.etag(name, wall_us=node.runtime.wall_us())
         for index, at in enumerate(self.names):
             write = Write(name, self._new_value(), (etag,) if etag else ())
             self._ask(client + index, at, Operation.PUT, write)

@@ -20,6 +20,7 @@ from twisted.internet.base import DelayedCall
 from twisted.internet.task import Clock
 
 from twisted_kvs.runtime.timer import Timer
+from twisted_kvs.runtime.wall_clock import WallClock
 
 CALLS_MAX = 1000
 """The most timers of a killed process that still run, so that its operations end."""
@@ -70,6 +71,23 @@ def _function(call: DelayedCall) -> object:
 
 def _refuse_reset(call: DelayedCall) -> None:
     raise NotImplementedError("a scheduled call cannot be moved")
+
+
+class WatchedClock(WallClock):
+    """A node's time, which tells the checkers each reading."""
+
+    def __init__(
+        self,
+        own_us: Callable[[], int],
+        now: Callable[[], float],
+        on_reading: Callable[[int], None],
+    ) -> None:
+        super().__init__(own_us, now)
+        self._on_reading = on_reading
+
+    def now_us(self) -> int:
+        self._on_reading(wall_us := super().now_us())
+        return wall_us
 
 
 class ProcessClock(SimulatedClock):

@@ -9,6 +9,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import TypeVar, overload
 
 import msgspec
@@ -32,7 +33,7 @@ from twisted_kvs.storage.api import START
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Answer
 
-from .clocks import ProcessClock, SimulatedClock
+from .clocks import ProcessClock, SimulatedClock, WatchedClock
 from .disk import SimulatedDisk
 from .lifecycle import SimulatedGossip, SimulatedPorts, assemble
 from .lua import SimulatedLua
@@ -139,6 +140,10 @@ class SimulatedCluster:
         """The running processes, twins too, in the order of their starts."""
         self.twins: dict[Name, Process] = {}
         self.disk_s = disk_s
+        self.expired_us = 0
+        """The latest time that the TTLs of any process have gone by."""
+        self.skewed: set[Name] = set()
+        """The nodes whose wall clock ``set_skew`` has ever made wrong."""
         self.skew_us: dict[Name, int] = {}
         self.set_back: dict[Name, list[tuple[float, float]]] = {}
         """When the wall clock of each node was set back, and by how many seconds."""
@@ -254,7 +259,9 @@ class SimulatedCluster:
             boot_id=boot_id,
             settings=self._settings_of(name),
             clock=clock,
-            wall_us=lambda: self.wall_us(name),
+            wall_clock=WatchedClock(
+                lambda: self.wall_us(name), clock.seconds, partial(self._went_by, name)
+            ),
             cpu_s=lambda: clock.worked_s,
             rng=random.Random(self.rng.getrandbits(64)),
             speaks=self.speaks.get(name, PROTOCOL_VERSION),
@@ -302,18 +309,29 @@ class SimulatedCluster:
         """Whether running processes have different numbers of groups."""
         return bool(self.groups) and len({p.slot_range for p in self.processes}) > 1
 
+    def true_us(self) -> int:
+        """Return the time that a right wall clock shows."""
+        return EPOCH_US + int(self.clock.seconds() * 1_000_000)
+
     def wall_us(self, name: Name) -> int:
         """Return a node's wall clock: virtual time plus the node's skew."""
-        passed = int(self.clock.seconds() * 1_000_000)
-        now = EPOCH_US + passed + self.skew_us.get(name, 0)
+        now = self.true_us() + self.skew_us.get(name, 0)
         self.latest_us[name] = max(now, self.latest_us.get(name, 0))
         return now
+
+    def _went_by(self, name: Name, wall_us: int) -> None:
+        if wall_us > self.latest_us[name]:
+            self.latest_us[name] = wall_us
+        if wall_us > self.expired_us:
+            self.expired_us = wall_us
 
     def set_skew(self, name: Name, skew_us: int) -> None:
         back_s = (self.skew_us.get(name, 0) - skew_us) / 1_000_000
         if back_s > 0:
             self.set_back.setdefault(name, []).append((self.clock.seconds(), back_s))
         self.skew_us[name] = skew_us
+        if skew_us:
+            self.skewed.add(name)
 
     def process(self, node: Node) -> Process | None:
         """Return the process of a node; None if it does not run."""

@@ -23,6 +23,7 @@ from dataclasses import replace
 from twisted_kvs.core.causality import VersionVector, covers, including, join, leq
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica.crdt_editor import CrdtEditor
+from twisted_kvs.core.replica.operations.slow_clocks import above_replaced
 from twisted_kvs.core.replica.outcomes import Minted, Stage
 from twisted_kvs.core.replica.records.writers import Writer
 from twisted_kvs.core.replica.replica import Replica, new_version
@@ -111,6 +112,8 @@ class LongBatch:
             version_ts=renewed.get(key, self.ts),
             past=past,
         )
+        wall_us = self.ts - self._editor.clock_ahead_us
+        version = above_replaced(version, siblings, ts=self.ts, wall_us=wall_us)
         if not all(covers(past, old.dot) for old in siblings):
             whole = self.snapshot.siblings(key)
             concurrent = [old for old in whole if not covers(past, old.dot)]

@@ -1,0 +1,57 @@
+"""
+Keeps a replaced value from coming back if its successor has an earlier timestamp.
+
+``SET n 100`` runs at 10:00.  In a partition, one side runs ``INCR n``.  The primary of
+the other side, whose clock is behind, runs ``SET n 5`` at 8:00.  A join knows plain
+values only by their timestamps, so it takes the 5 for a value that the counter has seen
+and replaced, and shows 101 instead of 6.  A concurrent ``EXPIRE`` brings the 100 back,
+too, since it keeps that timestamp.
+
+So a Redis write is dated just after the values that it replaces.  To do so always would
+let one fast clock decide the conflicts of a key for hours.  So a write follows a
+timestamp from the future only if that value is a number, which a counter can build on.
+
+``Replica.put_together`` and ``LongBatch`` call ``above_replaced``.  The case is
+``test_as_with_right_clocks`` in ``tests/protocol/test_wrong_clocks.py``.
+
+Rule: R2, a write is one immutable version.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from twisted_kvs.core.causality import COUNTER_MAX
+from twisted_kvs.core.crdt.numbers import TEXT_BYTES_MAX, parse
+from twisted_kvs.core.values import from_stored, merges
+from twisted_kvs.core.versions import CLOCK_SLACK_US, Antichain, Version, dominates
+
+_STEP_US = 2
+"""A renewal of the replaced value may have gained one microsecond."""
+
+
+def above_replaced(
+    write: Version, siblings: Antichain, *, ts: int, wall_us: int
+) -> Version:
+    """
+    Return a new write with a timestamp above those of the siblings that it replaces.
+
+    :param ts: this node's own clock; a renewal or a seal has another timestamp.
+    :param wall_us: the time by the median of the members' clocks.
+    """
+    later = [
+        old.ts
+        for old in siblings
+        if old.ts > ts and dominates(write, old)
+        if old.ts <= wall_us + CLOCK_SLACK_US or _is_number(old.value)
+    ]
+    # A CRDT records by itself what it has replaced.
+    if not later or write.ts != ts or merges(write.value):
+        return write
+    return replace(write, ts=min(max(later) + _STEP_US, COUNTER_MAX))
+
+
+def _is_number(value: bytes | None) -> bool:
+    if not value or merges(value) or len(value) > 2 * TEXT_BYTES_MAX:
+        return False
+    return parse(from_stored(value)) is not None
