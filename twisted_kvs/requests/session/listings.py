@@ -33,6 +33,7 @@ class SessionListings:
             read=ReadOptions(selection=selection),
             placement=Placement(
                 ordered=routing.ordered and self._step_routes.goes_elsewhere(routing),
+                outlasts_failover=routing.outlasts_failover,
                 site=routing.site,
             ),
         )
