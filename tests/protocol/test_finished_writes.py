@@ -13,6 +13,8 @@ from tests.requests.write.change_case import (
     fields,
     header,
 )
+from tests.resp.long_steps import outcome, send_together
+from tests.resp.notifications import PATTERN, told
 from tests.resp.order_case import FailoverCase
 from tests.resp.sites_case import LOCAL_S, SitesCase
 from tests.selection import slow
@@ -180,6 +182,24 @@ class HealthyDeleteTests(BothPortsCase):
         self.assertEqual(self.lines[2].ask("DEL", "k"), 0)
         replies = self.pipeline(self.lines[1], "MULTI", "SET x 1", "EXEC")
         self.assertEqual(replies[-1], ["OK"])
+
+    def test_no_commit_for_a_long_transaction(self) -> None:
+        self.cluster.advance(5)
+        before = self.commits()
+        send_together(self.lines[0], "SLEEP 0.3", "DEL k")
+        self.cluster.advance(3)
+        self.assertEqual(outcome(self.lines[0]), [None, 0])
+        self.assertEqual(self.commits(), before)
+
+    def test_no_event_for_a_missing_key(self) -> None:
+        """Nor if the delete writes a tombstone, because a member is away."""
+        listener = self.connect(1)
+        listener.ask("PSUBSCRIBE", PATTERN)
+        self.simulation.injector.cut_off(2)
+        self.lines[0].ask("DEL", "k")
+        self.lines[0].ask("SET", "other", "v")
+        self.cluster.advance(1)
+        self.assertEqual(told(listener), ["other set"])
 
     def test_a_silent_member_delays_one_delete(self) -> None:
         self.simulation.injector.cut_off(2)

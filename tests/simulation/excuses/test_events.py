@@ -298,6 +298,7 @@ class CountTests(ExcuseCase):
         far.step(("advance", 2000))
         far.step(("cache", 0, 0, 0, 0))
         far.step(("renew", 0))
+        far.step(("delete", 0, 0, 1))
         far.step(("take_ids", 0))
         far.step(("use_functions", 0, 1))
         far.step(("empty_from_both_sides", 0))

@@ -62,12 +62,12 @@ class FinishedWrites:
         self._silent_until = -math.inf
         """Until when deletes do not wait again, after a member has not answered."""
 
-    def has_all(self, request: KeyRequest, *, may_ask: bool) -> bool:
+    def has_all(self, request: KeyRequest) -> bool:
         """
         Return whether this node is sure to have each write that had finished when a
         request arrived.
 
-        :raises MustAskMembers: if it ``may_ask``, and that may make it sure.
+        :raises MustAskMembers: if asking them may make it sure.
         """
         members = self._members
         if members.leaving():
@@ -75,7 +75,7 @@ class FinishedWrites:
         if not (unsure := self._unsure(request)):
             self._renew()
             return True
-        may_help = may_ask and self._runtime.now() >= self._silent_until
+        may_help = self._runtime.now() >= self._silent_until
         if (
             may_help
             and not self._was_asked(request)
@@ -135,7 +135,11 @@ class FinishedWrites:
         now = self._runtime.now()
         if now - self._renewed_at >= self._lease_s / 2:
             self._renewed_at = now
-            self._pull([*filter(self._answers, sorted(self._members.peers))])
+            # Skip a member whose lease would end before the next one arrives.  The pull
+            # would only delay that of the next request.
+            delay_s, peers = self._members.sites.delay_s, sorted(self._members.peers)
+            near = [name for name in peers if 2 * delay_s(name) < self._lease_s]
+            self._pull([*filter(self._answers, near)])
 
     def _pull(self, names: Sequence[Name]) -> list[Deferred[bool]]:
         connect_s = self._runtime.settings.connect_s

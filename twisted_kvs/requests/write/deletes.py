@@ -77,11 +77,11 @@ class Deletes:
         # Count removed members, too: they may write on the other side of a partition.
         return len(self._members.view.entries) > 1 or _has_client_id(request)
 
-    def skips_tombstone(self, request: KeyRequest, key: str, *, may_ask: bool) -> bool:
+    def skips_tombstone(self, request: KeyRequest, key: str) -> bool:
         """
         Whether a command's delete of a key that has no value here may write nothing.
 
-        :raises MustAskMembers: if it ``may_ask``, and the answer depends on that.
+        :raises MustAskMembers: if the answer depends on the members.
         """
         stored = self._replica.antichains.outline(key)
         if visible(stored) or _may_have_expired_fields(stored):
@@ -91,9 +91,7 @@ class Deletes:
         is_sole_writer = self._members.alone or (
             self._primary_order.is_primary and not self._is_local(key)
         )
-        return is_sole_writer and self._finished_writes.has_all(
-            request, may_ask=may_ask
-        )
+        return is_sole_writer and self._finished_writes.has_all(request)
 
     def may_renew(self, request: KeyRequest, version: Version) -> bool:
         """

@@ -8,7 +8,6 @@ Rules: R22, repeated requests; R43, pops; R48, ordered keys and ids; R52, long s
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 
 from attrs import define
 from msgspec import Struct
@@ -23,12 +22,15 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.accepted import NewValue
 from twisted_kvs.requests.execution.long_steps import Interrupted, LongStep, MustRestart
+from twisted_kvs.requests.freshness.finished_writes import (
+    FinishedWrites,
+    MustAskMembers,
+)
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.runtime.environment import Runtime
 
 from .batch import OpenBatch, values_of
 from .batcher import Batcher
-from .deletes import Deletes
 from .link_writes import LinkWrites
 from .retries import Retries
 from .step_contexts import StepContexts
@@ -62,7 +64,7 @@ class LongCommands:
     _retries: Retries
     _batcher: Batcher
     _step_contexts: StepContexts
-    _deletes: Deletes
+    _finished_writes: FinishedWrites
     _link_writes: LinkWrites
 
     async def run(self, request: KeyRequest, step: LongStep) -> LongEdits:
@@ -73,13 +75,15 @@ class LongCommands:
         context = self._step_contexts.of(request, batch)
         writer = replica.writers.spare[step.worker]
         editor = replica.editor.for_long_step(writer.actor)
-        # Write a tombstone in doubt: to ask the members, the step would begin again.
-        skips = partial(self._deletes.skips_tombstone, request, may_ask=False)
-        context.writes = replace(context.writes, editor=editor, skips_tombstone=skips)
+        context.writes = replace(context.writes, editor=editor)
         for write in request.writes:
             if write.expects is not None:
                 step.snapshot.lock(write.key)
-        replies, edits = await step.run_commands(context)
+        try:
+            replies, edits = await step.run_commands(context)
+        except MustAskMembers:
+            await self._finished_writes.ask(request)
+            raise MustRestart from None
 
         def values_to_write() -> list[NewValue]:
             batch.classify(paced(edits.items(), step.pause))

@@ -66,9 +66,7 @@ class StepContexts:
             writes=WriteRules(
                 editor=self._replica.editor,
                 may_renew=partial(self._deletes.may_renew, request),
-                skips_tombstone=partial(
-                    self._deletes.skips_tombstone, request, may_ask=True
-                ),
+                skips_tombstone=partial(self._deletes.skips_tombstone, request),
                 admit=self._long_steps.check_unlocked
                 if self._long_steps.running
                 else None,

@@ -57,9 +57,9 @@ class FinishedWriteChecks:
 
     def check_condition(self, dot: Dot, *, sent: float) -> None:
         """Check a conditional write that has just been answered."""
-        write, cluster = self._oracle.writes[dot], self._cluster
-        if cluster.settings.redis_local or cluster.sites:
-            return  # The operator has chosen local speed for some keys.
+        write, nodes = self._oracle.writes[dot], self._cluster.nodes.values()
+        if any(node.runtime.key_rules.of(write.key).is_local for node in nodes):
+            return  # The operator has chosen local speed for this key.
         excuse = self._timeline.find(_UNREACHED, since=sent - SETTLED_S)
         if not self._verdicts.judges("conditions: finished writes", excuse):
             return
