@@ -198,8 +198,8 @@ class BacklogTests(PrimaryCase):
         polls, clock = self.node(1).replication.polls, self.cluster.clock
         self.patch(polls, "_answer", partial(deferLater, clock, 3, polls._answer))
         self.simulation.injector.partition(1)
-        self.lines[1].ask("MSET", *[word for key in self.keys for word in (key, key)])
         self.cluster.advance(5)
+        self.lines[1].ask("MSET", *[word for key in self.keys for word in (key, key)])
         self.simulation.injector.heal()
         hide(self.simulation, 1, seconds=0)
         self.cluster.advance(30, until=lambda: self.shown() > 0)

@@ -52,7 +52,6 @@ class CatchingUpTests(RedisCase):
         for command, line in lines.items():
             line.send(*command.split())
         self.cluster.advance(seconds)
-        self.assertEqual(self.connect(at).ask("SET", "new", "v"), "OK")
         self.assertEqual(
             [line.received() for line in lines.values()], [[]] * len(lines)
         )

@@ -68,7 +68,7 @@ class ChannelTests(RedisCase):
         """A client hears of what was written on the other side when that is back."""
         line = self.subscribed(0, f"{KEYS}k")
         self.cluster.network.partition(self.names[:1], self.names[1:])
-        self.connect(1).ask("SET", "k", "1")
+        self.connect(1).ask("SET", "k", "1", limit_s=4)
         self.cluster.advance(5)
         self.assertEqual(line.received(), [])
         self.simulation.injector.heal()

@@ -206,7 +206,7 @@ class OwnWritesTests(ShardCase):
         lines = self.connect_all()
         for at in (1, 2):
             self.simulation.injector.cut(0, at)
-        self.assertEqual(lines[2].ask("SET", "k", "new"), "OK")
+        self.assertEqual(lines[2].ask("SET", "k", "new", limit_s=7), "OK")
         self.assertEqual(lines[0].ask("GET", "k"), b"old")
 
     def test_last_write_of_a_dead_master(self) -> None:

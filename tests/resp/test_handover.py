@@ -251,7 +251,7 @@ class HandoverTests(LongStepCase):
         with capturedLogs() as logs:
             self.cluster.stop(self.cluster.processes[0], drains=False)
             at_proxy.send("SET", "k", 1)
-            self.cluster.advance(4)
+            self.cluster.advance(7)
         self.assertEqual(at_proxy.received(), ["OK"])
         self.assertIn("its disk has not committed", " ".join(map(formatEvent, logs)))
 

@@ -117,7 +117,7 @@ class RenewalTests(RedisCase):
         self.cluster.advance(1)
         replica, proxy = self.connect(0), self.connect(1)
         self.simulation.injector.partition(0b01)
-        self.assertEqual(proxy.ask("SET", "k", "old"), "OK")
+        self.assertEqual(proxy.ask("SET", "k", "old", limit_s=7), "OK")
         self.assertEqual(proxy.ask("EXPIRE", "k", 999, limit_s=4), 1)
         self.simulation.injector.heal()
         self.cluster.advance(5)

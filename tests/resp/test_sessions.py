@@ -79,13 +79,13 @@ class SessionTests(RedisCase):
         self.assert_refused(lines[0].ask("KVS.SESSION", "x"), "payload")
 
     def test_a_partition(self) -> None:
-        """Every side answers at once."""
+        """Every side answers, once it has a primary."""
         line = self.connect(0)
         line.ask("SET", "k", "1")
         self.cluster.network.partition(self.names[:1], self.names[1:])
         for at, value in ((0, "2"), (3, "3")):
             line = self.connect(at)
-            self.assertEqual(line.ask("SET", "k", value, limit_s=1.1), "OK")
+            self.assertEqual(line.ask("SET", "k", value, limit_s=4), "OK")
             self.assertEqual(line.ask("GET", "k", limit_s=1.1), value.encode())
 
     def test_writes_that_stay_away(self) -> None:

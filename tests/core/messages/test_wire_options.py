@@ -22,6 +22,7 @@ GROUPS: dict[str, type[Struct]] = {
     "attempt": Attempt,
     "link": LinkOptions,
 }
+NOT_SENT = {"outlasts_failover"}
 
 
 class WireOptionsTests(SynchronousTestCase):
@@ -34,7 +35,8 @@ class WireOptionsTests(SynchronousTestCase):
             one.name: one.name for one in fields(RequestOptions)
         }
         for name, group in GROUPS.items():
-            values[name] = group(**{one.name: one.name for one in fields(group)})
+            names = {one.name for one in fields(group)} - NOT_SENT
+            values[name] = group(**{one: one for one in names})
         options = RequestOptions(**values)  # type: ignore[arg-type]  # See above.
         wire = to_wire(options)
         for one in fields(WireOptions):
