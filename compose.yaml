@@ -16,8 +16,8 @@
 #                 Redis clients must support Redis Cluster and reach the nodes' network
 #   KVS_DATA_BYTES_MAX, KVS_EVICTION_POLICY
 #                 for a cache, such as 512mb and allkeys-lru
-#   KVS_ID_KEYS, KVS_MAJORITY_KEYS
-#                 for job queues, see docs/guide/jobs.md
+#   KVS_ID_KEYS, KVS_MAJORITY_KEYS, KVS_EXEMPT_KEYS
+#                 for your own ids and locks, see docs/guide/jobs.md
 #   KVS_NET       the first three numbers of the nodes' network, default 10.77.0
 #   KVS_PUBLISH   the address of this machine at which they can be asked; 0.0.0.0 is all
 #   KVS_ANNOUNCE  the host that Sentinel and CLUSTER name, with the published ports; default KVS_PUBLISH,
@@ -69,6 +69,7 @@ x-settings: &settings
   KVS_EVICTION_POLICY:
   KVS_ID_KEYS:
   KVS_MAJORITY_KEYS:
+  KVS_EXEMPT_KEYS:
   KVS_LINK:
 
 # A directory, not single files: a container does not see that a mounted file was replaced.

@@ -361,7 +361,8 @@ def queues(session: nox.Session) -> None:
     install_programs(session, "gitea", GITEA)
     modules = "tests.apps.test_queues", "tests.apps.test_queue_sites"
     run_tests(session, "env", "KVS_QUEUE_TESTS=*", python, *TRIAL, *modules)
-    programs = "queues/bullmq-ids.py queues/partition.py queues/pretalx.sh"
+    names = "bullmq-ids.py", "docket-periodic.py", "partition.py", "pretalx.sh"
+    programs = " ".join(f"queues/{name}" for name in names)
     run_applications(session, programs, f"PRETALX={venv}/bin/python")
 
 

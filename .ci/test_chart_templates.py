@@ -210,18 +210,10 @@ class SiteTests(ChartCase):
         self.assertEqual(found["KVS_ORDERED_KEYS"], "bull:*,3/*")
         found = dict(variables(pod(self.render("majorityKeys={docket:*,4/*}"))))
         self.assertEqual(found["KVS_MAJORITY_KEYS"], "docket:*,4/*")
-
-    def test_libraries(self) -> None:
-        """Their patterns join the given ones; none is dropped or mistyped unnoticed."""
-        values = QUICK, "for={BullMQ,bull,prefect,django}", "majorityKeys={4/*}"
-        found = dict(variables(pod(self.render(*values))))
-        self.assertEqual(found["KVS_ID_KEYS"], "bull:*:id")
-        self.assertEqual(found["KVS_ORDERED_KEYS"], "bull:*")
-        self.assertEqual(found["KVS_MAJORITY_KEYS"], "4/*,prefect-server:*")
-        with self.assertRaisesRegex(Refusal, "expected one of: arq, bull"):
-            self.render(QUICK, "for={bulmq}")
-        with self.assertRaisesRegex(Refusal, "would replace"):
-            self.render(*values, "env.KVS_ID_KEYS=ids")
+        patterns = "site.localKeys={paris:*,rome:*}", "exemptKeys={docket:*}"
+        found = dict(variables(pod(self.render(*self.PARIS, *patterns))))
+        self.assertEqual(found["KVS_LOCAL_KEYS"], "paris:*,rome:*")
+        self.assertEqual(found["KVS_EXEMPT_KEYS"], "docket:*")
 
     def test_further_site(self) -> None:
         """Its nodes join; they need the cluster's secret and an open network."""

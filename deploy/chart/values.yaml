@@ -21,10 +21,6 @@ splitSeconds: 3600
 # Whether a job removes nodes from the cluster when "nodes" falls, and adds them again when it rises.
 membersJob: true
 
-# The job libraries of the application, such as [bullmq, prefect].  The nodes get the settings that these
-# need, as with "kvs init --for": docs/guide/jobs.md.
-for: []
-
 # For a cluster at several sites, install one release at each.
 site:
   # KVS_SITE of all pods.
@@ -36,13 +32,16 @@ site:
   join: []
   # The nodes of other sites, as peers of a network policy: ipBlock, namespaceSelector, podSelector.
   peers: []
-  # Patterns for KVS_ID_KEYS and KVS_ORDERED_KEYS beside those of "for"; the same at all sites.  They
-  # need no site name.
-  idKeys: []
+  # Patterns for KVS_LOCAL_KEYS, such as ["cache:*"], and for KVS_ORDERED_KEYS, the exceptions among
+  # them: docs/guide/sites.md.  Give all sites the same patterns.
+  localKeys: []
   orderedKeys: []
+  # Patterns for KVS_ID_KEYS.  They need no site name.
+  idKeys: []
 
-# Patterns for KVS_MAJORITY_KEYS beside those of "for".
+# Patterns for KVS_MAJORITY_KEYS and KVS_EXEMPT_KEYS: docs/guide/jobs.md.
 majorityKeys: []
+exemptKeys: []
 
 # The secret with the entries "secrets" (signs the messages of nodes) and "auth" (signs access tokens).
 secret:

@@ -114,14 +114,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} and another member have different key patterns"
-          see: docs/guide/jobs.md#settings-for-queues
-      - alert: KvsJobsAtRisk
-        expr: max without (group) (kvs_libraries_at_risk) > 0
-        labels:
-          severity: warning
-        annotations:
-          summary: "{{ $labels.instance }} has seen a queue library that lacks its key patterns"
-          see: docs/guide/jobs.md#settings-for-queues
+          see: docs/reference/configuration.md#key-patterns
       - alert: KvsMajorityKeysWait
         expr: max without (group) (kvs_majority_keys_waiting) == 1
         for: 1m

@@ -106,10 +106,11 @@ class QueueCase(CuttableCase):
             self.assertLess(time.monotonic(), give_up_at, f"still waiting for {left}")
             time.sleep(POLL_S)
 
-    def wait_for_progress(self) -> None:
+    def wait_for_progress(self, only: Sequence[QueueClient] = ()) -> None:
         """Wait until each worker has run a job that is queued from now on."""
         old = {job for client in self.clients for job in client.queued}
-        self.wait_for(lambda: [c.name for c in self.clients if set(c.ran()) <= old])
+        awaited = only or self.clients
+        self.wait_for(lambda: [c.name for c in awaited if set(c.ran()) <= old])
 
     @contextmanager
     def flowing(self, label: str) -> Iterator[None]:

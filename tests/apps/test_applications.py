@@ -29,12 +29,10 @@ from tests.process.harness import free_names, wait_until
 from tests.process.redis_servers import REDIS_8, Address
 
 WITH_REDIS = bool(os.environ.get("KVS_APP_REDIS"))
-NEED_NODES = "partition", "cluster-clients"
+NEED_NODES = "partition", "docket-periodic", "cluster-clients"
 """The programs that one Redis cannot serve."""
 NEED_REDIS_8 = "client-side-cache", "redis-om"
 """The programs that Redis 7.0 cannot serve."""
-ID_KEYS = "bull:*:id"
-"""For ``queues/bullmq-ids.py``; no other program has such a key."""
 
 
 class ApplicationTests(CuttableCase):
@@ -52,7 +50,7 @@ class ApplicationTests(CuttableCase):
             left_out = NEED_NODES + (() if REDIS_8 else NEED_REDIS_8)
             programs = [path for path in programs if path.stem not in left_out]
         else:
-            servers = self.start_cuttable(names, KVS_ID_KEYS=ID_KEYS)
+            servers = self.start_cuttable(names)
         faults = []
         for number, program in enumerate(programs):
             at = number % len(servers)

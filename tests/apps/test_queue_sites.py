@@ -1,5 +1,5 @@
 """
-Runs job queues at two distant sites, with the settings of ``kvs init --for``.
+Runs job queues at two distant sites, with no setting for any library.
 
 ``KVS_QUEUE_TESTS`` chooses the libraries, as in ``test_queues.py``.
 """
@@ -18,21 +18,17 @@ from typing import Any
 from tests.process.asking import status
 from tests.process.harness import NodeProcess
 from tests.process.redis_servers import converse
-from twisted_kvs.core.keys.libraries import BY_NAME, patterns_for
-from twisted_kvs.core.keys.patterns import PatternSettings
 
 from .queue_case import ON_STREAMS, QueueCase, without
 
 SITES = "aab"
 """The first node has no clients, so that it can be killed."""
-NEED_SETTINGS = "arq", "bullmq", "gitea"
-"""Without settings, even their plain jobs are not safe at several sites."""
 JOINING = "celery", "rq"
 CAP_BYTES, PAGE_BYTES, USERS = 4 * 2**20, 50_000, 20
 on_lists = partial(without, *ON_STREAMS)
 
 
-def advice(node: NodeProcess) -> Any:
+def key_patterns(node: NodeProcess) -> Any:
     """Return what a node says about its key patterns."""
     return status(node.name)["key_patterns"]
 
@@ -77,25 +73,25 @@ class SitesCase(QueueCase):
         new = {client.queued[-1] for client in self.clients}
         self.wait_for(lambda: new & self.missing())
 
-    def assert_no_risk(self) -> None:
-        """No node names a library at risk."""
-        for node in self.nodes:
-            self.assertEqual(advice(node)["libraries_at_risk"], [])
-
 
 class SiteTests(SitesCase):
     """Both sides of a partition go on."""
 
     supervised = ("arq",)
 
-    def test_with_the_settings(self) -> None:
+    def test_no_setting(self) -> None:
         """Each job runs once; through a cut and a kill, none is lost or stuck."""
-        ids, ordered, _ = map(",".join, patterns_for(on_lists()))
-        self.run_at_both(on_lists(), KVS_ORDERED_KEYS=ordered, KVS_ID_KEYS=ids)
+        self.run_through_faults()
+
+    def test_all_keys_local(self) -> None:
+        """The same holds if the operator has made all keys local."""
+        self.run_through_faults(KVS_LOCAL_KEYS="*")
+
+    def run_through_faults(self, **settings: str) -> None:
+        self.run_at_both(on_lists(), **settings)
         for node in self.nodes[1:]:
             self.run_joined(node)
         self.assertEqual(self.repeated(), [])
-        self.assert_no_risk()
         primary, _, far = self.nodes
         self.get_busy()
         self.cut_off(far)
@@ -113,35 +109,39 @@ class SiteTests(SitesCase):
         self.repeated("fault")
         self.run_jobs("healed", [2])
         self.assertEqual(self.repeated("healed"), [])
-        self.assert_no_risk()
-
-    def test_without_settings(self) -> None:
-        """A node advises the same patterns, and a job that is popped runs once."""
-        self.begin(SITES)
-        _, near, far = self.nodes
-        self.connect(near, on_lists())
-        self.run_joined(near)
-        wanted = [name for name in on_lists() if any(BY_NAME[name])]
-
-        def unnamed() -> list[str]:
-            named = " ".join(advice(near)["libraries_at_risk"]).lower().split()
-            return [name for name in wanted if name not in named]
-
-        self.wait_for(unnamed)
-        found = advice(near)
-        self.assertEqual(len(found["libraries_at_risk"]), len(wanted), found)
-        advised = [found[f"advised_{name}"] for name in PatternSettings._fields]
-        self.assertEqual(list(map(set, advised)), list(map(set, patterns_for(wanted))))
-        if popping := on_lists(*NEED_SETTINGS):
-            self.connect(far, popping)
-        self.run_jobs("plain", [0] * 6)
-        self.assertEqual(self.repeated(), [])
 
     def test_redis_local(self) -> None:
-        """With KVS_REDIS_LOCAL, a job that a lock or a script claims runs once."""
-        self.run_at_both(on_lists("bullmq", "gitea"), KVS_REDIS_LOCAL="1")
+        """With KVS_REDIS_LOCAL, each job runs once."""
+        self.run_at_both(on_lists(), KVS_REDIS_LOCAL="1")
         self.assertEqual(self.repeated(), [])
-        self.assert_no_risk()
+
+
+class StreamTests(SitesCase):
+    """The libraries on streams.  Docket needs a majority, and gets no setting."""
+
+    supervised = ("docket", "messenger", "streaq")
+
+    def test_no_setting(self) -> None:
+        """Through a cut and a kill, no job is lost or stuck."""
+        libraries = sorted(set(ON_STREAMS).intersection(without()))
+        if not libraries:
+            self.skipTest("needs a library on streams")
+        self.run_at_both(libraries)
+        self.assertEqual(self.repeated(), [])
+        primary, _, far = self.nodes
+        self.get_busy()
+        self.cut_off(far)
+        self.wait_for(lambda: status(far.name)["alive"][1:])
+        self.get_busy()
+        self.cut_off(None)
+        self.assertIs(self.primary(), primary)
+        self.go_on()
+        self.get_busy()
+        self.kill(primary)
+        self.go_on()
+        self.bring_back(primary)
+        self.wait_for(self.missing)
+        self.repeated("fault")
 
 
 class MajorityTests(SitesCase):
@@ -175,16 +175,15 @@ class MajorityTests(SitesCase):
         libraries = sorted({"docket", "gitea", "taskiq"}.intersection(without()))
         if not libraries:
             self.skipTest("needs Docket, Gitea or Taskiq")
-        patterns = *patterns_for(["docket"]).majority_keys, "*_queue", "*_queue_unique"
         self.run_at_both(
             libraries,
-            KVS_MAJORITY_KEYS=",".join(patterns),
+            KVS_MAJORITY_KEYS="*_queue,*_queue_unique",
+            KVS_LOCAL_KEYS="*",
             KVS_DATA_BYTES_MAX=str(CAP_BYTES),
             KVS_VALUE_BYTES_MAX="1MiB",
             KVS_EVICTION_POLICY="volatile-lru",
         )
         self.assertEqual(self.repeated(), [])
-        self.assert_no_risk()
         primary, near, far = self.nodes
         url = "redis://{}:{}".format(*self.ports[far])
         self.django = subprocess.Popen(
@@ -203,7 +202,7 @@ class MajorityTests(SitesCase):
         for client in busy * 2:
             client.put("fault", 3)
         self.cut_off(far)
-        self.wait_for(lambda: not advice(far)["majority_keys_wait"])
+        self.wait_for(lambda: not key_patterns(far)["majority_keys_wait"])
         for client in self.clients:
             if client in busy or client.server == self.ports[near]:
                 client.put("cut")

@@ -65,14 +65,14 @@ class FaultTests(QueueCase):
 
     # Messenger exits if another consumer, or its own first try, has acknowledged a
     # message; streaq if an increment gets UNKNOWN.
-    supervised = ("messenger", "streaq")
+    # arq increments a counter before each job, too; Docket's worker exits when its side
+    # has no majority.
+    supervised = ("arq", "docket", "messenger", "streaq")
 
     def test_kill_and_partition(self) -> None:
         """The primary is killed; then the next one is cut off, with its own workers."""
-        # arq increments a counter before each job, and exits if that gets UNKNOWN.
-        libraries = without("arq", ONLY_AT_SITES)
-        # As the manual says: else both sides give BullMQ's jobs the same ids.
-        primary, second, third = self.begin(KVS_ID_KEYS="bull:*:id")
+        libraries = without(ONLY_AT_SITES)
+        primary, second, third = self.begin()
         self.connect(third, libraries)
         with self.flowing("kill"):
             self.kill(primary)
@@ -84,7 +84,10 @@ class FaultTests(QueueCase):
         with self.flowing("cut"):
             self.cut_off(primary)
             self.wait_for(lambda: status(primary.name)["alive"][1:])
-            self.wait_for_progress()
+            alone = self.ports[primary]
+            self.wait_for_progress(
+                [c for c in self.clients if (c.library, c.server) != ("docket", alone)]
+            )
             self.cut_off(None)
             self.primary()
         self.repeated("cut")

@@ -290,7 +290,7 @@ class CheckTests(FollowingCase):
             theirs.bgsave()
             text = self.kvs("import", "--check", url(redis)).decode()
             for part in (
-                *("It fits.", "Bull or BullMQ, Celery, RQ", "KVS_ID_KEYS='bull:*:id'"),
+                *("It fits.", "Bull or BullMQ, Celery, RQ"),
                 *("KVS_DATA_BYTES_MAX=1024MiB", "KVS_EVICTION_POLICY=allkeys-lru"),
             ):
                 self.assertIn(part, text)

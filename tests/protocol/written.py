@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 from twisted_kvs.simulation.histories import SETTINGS
@@ -19,7 +20,7 @@ def play(history: str, *, settings: str = "ordinary", **cluster: Any) -> Simulat
     :param cluster: arguments of ``Simulation``.
     :raises Violation: if a promise is broken.
     """
-    simulation = Simulation(SETTINGS[settings], **cluster)
+    simulation = Simulation(replace(SETTINGS[settings], local_keys=("*",)), **cluster)
     for op in parse(history):
         simulation.step(op)
     simulation.clients.finish()

@@ -33,12 +33,18 @@ class SitesCase(RedisCase):
         *,
         k: int = 3,
         named: bool = True,
+        older: bool = False,
         **settings: Any,
     ) -> None:
-        """Start a node for each letter, at the site of that name."""
+        """
+        Start a node for each letter, at the site of that name.
+
+        All keys are local, unless the settings say otherwise.
+        """
+        settings.setdefault("local_keys", ("*",))
         sites = Sites(letters, round_trip_ms, named)
         self.simulation = Simulation(
-            Settings(**settings), nodes=len(letters), k=k, sites=sites
+            Settings(**settings), nodes=len(letters), k=k, sites=sites, older=older
         )
         self.cluster, self.names = self.simulation.cluster, self.simulation.names
         self.ports = {}

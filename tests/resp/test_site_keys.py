@@ -1,19 +1,16 @@
 """Ids that no two members share, and keys with one order at all sites (R48)."""
 
 from dataclasses import replace
+from itertools import permutations
 from typing import cast
-
-from twisted.logger import capturedLogs, formatEvent
 
 from tests.resp.sites_case import LOCAL_S, PLAIN, SitesCase
 from tests.selection import slow
 from twisted_kvs.cli.admin.status_table import status_table
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.cluster.view import ID_STEP, View
-from twisted_kvs.core.keys.libraries import patterns_for
 
 BULL_ADDS = "EVAL", "return redis.call('INCR', KEYS[1])", 2
-BULL_KEYS = "bull:mail:id", "bull:mail:meta-paused"
 
 
 class IdTests(SitesCase):
@@ -201,79 +198,115 @@ class BlockedReadTests(SitesCase):
         self.assertIn(str(added), str(reader.answer()))
 
 
-class AdviceTests(SitesCase):
-    """A node warns by itself."""
+class DefaultTests(SitesCase):
+    """Only the keys of ``KVS_LOCAL_KEYS`` are left to the sites."""
 
-    def warnings(self, *commands: tuple[str | int, ...]) -> list[str]:
-        """Send each command twice to the first node; return what it logs."""
-        with capturedLogs() as events:
-            for command in commands * 2:
-                self.lines[0].ask(*command)
-        # Its peers log the same lines.
-        lines = dict.fromkeys(map(formatEvent, events))
-        return [line for line in lines if "repeat jobs" in line]
+    def test_no_setting(self) -> None:
+        """Locks, counts, pops, reads and listings are those of one Redis."""
+        self.spread("aabb", 80, k=4, local_keys=())
+        self.assertEqual(self.holders(), 1)
+        undeclared = "EVAL return(redis.call('INCR','n')) 0"
+        _, counts = self.run_all(["INCR n", undeclared], 1)
+        self.assertCountEqual(counts, range(1, len(counts) + 1))
+        self.lines[0].ask("ZADD", "due", 1, "job")
+        self.cluster.advance(1)
+        _, popped = self.run_all(["ZPOPMIN due"], 0.01)
+        self.assertEqual(list(filter(None, popped)), [[b"job", b"1"]])
+        for number, (writer, reader) in enumerate(permutations(self.lines, 2)):
+            writer.ask("SET", "last", value := b"v%d" % number)
+            self.assertEqual(reader.ask("GET", "last"), value)
+            writer.ask("SET", value, "v")
+            self.assertEqual(reader.ask("KEYS", value), [value])
 
-    def test_a_library_at_risk(self) -> None:
-        """The log says it once, and the status has the lines with the old patterns."""
-        self.spread("ab", k=2, ordered_keys=("3/*",))
-        bull, sidekiq = self.warnings(
-            (*BULL_ADDS, *BULL_KEYS), ("INCR", "stat:processed")
-        )
-        self.assertIn("KVS_ID_KEYS='bull:*:id' KVS_ORDERED_KEYS='3/*,bull:*'", bull)
-        self.assertIn("Sidekiq", sidekiq)
-        self.assertIn(
-            "JOBS ARE AT RISK (Bull or BullMQ, Sidekiq): set at all "
-            "nodes: KVS_ID_KEYS='bull:*:id' "
-            "KVS_ORDERED_KEYS='3/*,bull:*,schedule,retry'",
-            status_table(self.node(0).reports.status()),
-        )
+    def test_the_site_of_the_primary_waits_for_no_other(self) -> None:
+        """Its GETs need no request, as without sites."""
+        self.spread("aab", local_keys=())
+        commands = "SET k v", "GET k", "INCR n", "SETNX lock a", "SCAN 0", "DBSIZE"
+        self.assertLess(self.run_all(commands, 0.5, self.lines[:2])[0], LOCAL_S)
+        self.lines[0].send("GET", "k")
+        self.assertEqual(len(self.lines[0].received()), 1)
 
-    def test_one_site(self) -> None:
-        """
-        At one site the node advises id keys and majority keys for each prefix, but no
-        ordered keys.
-        """
-        self.spread("aa", k=2)
-        bull, _, prefect = self.warnings(
-            (*BULL_ADDS, *BULL_KEYS),
-            ("INCR", "stat:processed"),
-            ("SADD", "hr:worker-tasks:a", "t"),
-            (*BULL_ADDS, "map:7:id", "map:7:marker"),
-            ("SADD", "docket:worker-tasks:a", "t"),
-            ("SADD", "prefect-server:worker-tasks:a", "t"),
-        )
-        self.assertRegex(bull, r"after a failover.*: KVS_ID_KEYS='bull:\*:id'$")
-        self.assertIn("KVS_MAJORITY_KEYS='docket:*,prefect-server:*'", prefect)
-        self.cluster.advance(2)
-        status = self.node(1).reports.status()
-        table = status_table(status)
-        self.assertIn("AT RISK (Bull or BullMQ, Docket or Prefect)", table)
-        self.assertIn(f"\nprimary: {status.primary}\n", table)
+    def test_each_side_goes_on(self) -> None:
+        """A site that is cut off keeps what its clients have written."""
+        self.spread("ab", k=2, local_keys=())
+        self.lines[1].ask("SET", "session", "ada")
+        self.cluster.network.partition(self.names[:1], self.names[1:])
+        self.assertEqual(self.lines[1].ask("GET", "session", limit_s=8), b"ada")
+        replies = [line.ask("SETNX", "lock", "v", limit_s=8) for line in self.lines]
+        self.assertEqual(replies, [1, 1])
 
-    def test_own_prefix(self) -> None:
-        """A second key of the library tells it from other applications."""
-        self.spread("aa", k=2)
-        [line] = self.warnings((*BULL_ADDS, "my:mail:wait", "my:mail:marker"))
-        self.assertIn("KVS_ID_KEYS='my:*:id'", line)
+    def test_a_prefix_for_each_site(self) -> None:
+        """Listed keys are quick, also in a script that does not declare them."""
+        self.spread("abb", local_keys=("a:*", "b:*"))
+        own = "SET b:k v", "GET b:k", "EVAL return(redis.call('INCR','b:n')) 0"
+        self.assertLess(self.run_all(own, 0.5, self.lines[1:])[0], LOCAL_S)
+        self.assertEqual(self.holders(), 1)
+        _, counts = self.run_all(["EVAL return(redis.call('INCR','n')) 0"], 1)
+        self.assertCountEqual(counts, range(1, len(counts) + 1))
 
-    def test_no_risk(self) -> None:
-        """A node does not warn if it has the settings, or if it is alone."""
-        for letters, settings in (
-            ("ab", {"id_keys": ("*:id",), "ordered_keys": ("0/*",)}),
-            ("ab", patterns_for(["bullmq"])._asdict()),
-            ("aa", {"id_keys": ("*:id",)}),
-            ("aa", {"majority_keys": ("0/*",)}),
-            ("a", {}),
+    def test_reads_that_name_no_key(self) -> None:
+        """They see the ordered keys of all sites, and the local ones of their own."""
+        self.spread("abb", local_keys=("b:*",))
+        near, far, other = self.lines
+        for number, command in enumerate(
+            (
+                ("KEYS", "*:{}"),
+                ("EVAL", "return redis.call('KEYS', '*:{}')", "0"),
+                ("EVAL_RO", "return redis.call('KEYS', '*:{}')", "0"),
+            )
         ):
-            self.spread(letters, k=2, **settings)
-            self.assertEqual(self.warnings((*BULL_ADDS, *BULL_KEYS)), [])
+            near.ask("SET", f"a:{number}", "v")
+            other.ask("SET", f"b:{number}", "v")
+            found = far.ask(*[word.format(number) for word in command])
+            self.assertEqual(found, [b"a:%d" % number, b"b:%d" % number], command)
+
+    def test_a_listing_has_the_writes_of_its_site(self) -> None:
+        """That holds at a proxy, while the cluster's primary lacks a local write."""
+        self.spread("abbb", local_keys=("b:*",))
+        writer, reader = self.lines[1], self.lines[3]
+        reader.ask("GET", "b:k")
+        self.cluster.network.cut(*self.names[:2])
+        writer.ask("SET", "b:k", "v")
+        self.assertEqual(reader.ask("KEYS", "*", limit_s=5), [b"b:k"])
+
+    def test_the_status_names_what_crosses_the_line(self) -> None:
+        self.spread("ab", 20, k=2, local_keys=("near:*",))
+        for line in self.lines:
+            for number in range(3):
+                line.ask("SET", f"page:{number}", "v")
+                line.ask("GET", f"page:{number}")
+                line.ask("GET", f"near:{number}")
+            line.ask("SELECT", 2)
+            line.ask("GET", "sid4711")
+        near, far = (status_table(node.reports.status()) for node in self.nodes())
+        self.assertIn("(see KVS_LOCAL_KEYS): page:* (6), 2/sid* (1)\n", far + "\n")
+        self.assertNotIn("another site", near)
+
+    def test_a_rolling_update(self) -> None:
+        """Each site keeps its one order until all members can order all keys."""
+        self.spread("abb", 80, older=True, local_keys=())
+        for index, holders in (2, 2), (0, 2), (1, 1):
+            self.simulation.injector.update(index)
+            self.cluster.advance(25)
+            self.lines = [self.connect(at) for at in range(3)]
+            self.lines[0].ask("DEL", "lock")
+            self.cluster.advance(1)
+            self.assertEqual(self.holders(), holders)
+            far = self.run_all(PLAIN, 0.3, self.lines[1:])[0]
+            self.assertEqual(far < LOCAL_S, holders == 2)
+            for node in self.nodes():
+                self.assertEqual(node.reports.status().key_patterns.other_patterns, [])
+
+
+class MismatchTests(SitesCase):
+    """A node warns by itself."""
 
     def test_patterns_differ(self) -> None:
         """Both nodes name each other."""
         self.spread("ab", k=2, ordered_keys=("a", "b"))
-        for patterns, count in (("b", "a"), 0), (("a",), 1):
+        for ordered, local, count in ("ba", "*", 0), ("a", "*", 1), ("ab", "c", 1):
             self.cluster.settings = replace(
-                self.cluster.settings, ordered_keys=patterns
+                self.cluster.settings, ordered_keys=tuple(ordered), local_keys=(local,)
             )
             self.cluster.kill(self.names[1])
             self.cluster.start(self.names[1:], view=self.names)

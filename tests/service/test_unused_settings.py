@@ -29,6 +29,8 @@ UNUSED: tuple[tuple[dict[str, str], str, str], ...] = (
     ({"KVS_DEAD_AFTER_S": "3"}, "KVS_DEAD_AFTER_S", "the only member"),
     (LOCAL, "KVS_REDIS_LOCAL", "the only member"),
     (CLUSTER | ORDERED, "KVS_ORDERED_KEYS", "without KVS_SITE"),
+    (CLUSTER | ORDERED | {"KVS_SITE": "a"}, "KVS_ORDERED_KEYS", "and KVS_LOCAL_KEYS"),
+    (CLUSTER | {"KVS_LOCAL_KEYS": "*"}, "KVS_LOCAL_KEYS", "without KVS_SITE"),
     (EARLY, "KVS_REDIS_COMMIT_MS", "see KVS_REDIS_LISTEN"),
     (CLUSTER | EARLY | REDIS | LOCAL, "KVS_REDIS_COMMIT_MS", "not the primary"),
     (CPU | {"KVS_REDIS_SCRIPTS": "0"}, "KVS_SCRIPT_CPU_S", "turns scripts off"),
@@ -52,7 +54,7 @@ ALWAYS_IN_EFFECT = {
     *("KVS_ID_KEYS", "KVS_MAJORITY_KEYS", "KVS_REDIS_SCRIPTS", "KVS_GOSSIP_INTERVAL_S"),
     *("KVS_DATA_BYTES_MAX", "KVS_VALUE_BYTES_MAX", "KVS_BODY_BYTES_IN_FLIGHT_MAX"),
     *("KVS_REQUESTS_IN_FLIGHT_MAX", "KVS_STREAMS_MAX", "KVS_LOG_FORMAT"),
-    "KVS_LOG_LEVEL",
+    *("KVS_LOG_LEVEL", "KVS_EXEMPT_KEYS"),
 }
 
 
@@ -94,7 +96,8 @@ class UnusedSettingTests(SynchronousTestCase):
             EARLY | REDIS | CPU | {"KVS_LOG_REQUESTS": "1"},
             CLUSTER | COPIES | SPREAD | {"K": "3", "KVS_DEAD_AFTER_S": "3"},
             CLUSTER | ORDERED | LOCAL,
-            CLUSTER | ORDERED | EARLY | REDIS | {"KVS_SITE": "berlin"},
+            CLUSTER | EARLY | REDIS | {"KVS_SITE": "berlin"},
+            CLUSTER | ORDERED | {"KVS_SITE": "berlin", "KVS_LOCAL_KEYS": "*"},
             JOINING | COPIES | SPREAD | LOCAL,
             JOINING | CLUSTER | {"K": "3"},
         ):

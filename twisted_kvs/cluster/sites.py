@@ -35,13 +35,16 @@ class Sites:
         self._round_trips: defaultdict[Name, RoundTrip] = defaultdict(RoundTrip)
         settings = runtime.settings
         self.own = settings.site
-        """The site whose primary orders the commands of this node's Redis clients."""
-        self.deciding = WHOLE_CLUSTER if settings.redis_local else self.own
-        """The site whose primary runs the conditional commands and scripts of this
-        node's Redis clients."""
+        """This node's site, whose primary runs its clients' commands of local keys."""
         self.is_solitary = settings.redis_local and not self.own
         """Whether this node has ``KVS_REDIS_LOCAL`` and no site.  It then acts as a
         site of its own, and orders its Redis clients' commands without a primary."""
+
+    @property
+    def deciding(self) -> str:
+        """The site whose primary runs conditions and scripts on local keys."""
+        runtime = self._runtime
+        return WHOLE_CLUSTER if runtime.settings.redis_local else runtime.key_rules.home
 
     def of(self, name: Name) -> str | None:
         """Return a node's ``KVS_SITE``, which may be empty; None if it is unknown."""

@@ -27,6 +27,7 @@ from operator import itemgetter
 from typing import Annotated, Any, TypeAlias, TypeVar, get_type_hints
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from .causality import Actor
 from .errors import KVSError
@@ -124,7 +125,7 @@ class Site(Section, frozen=True, kw_only=True):
 
 
 class KeyPatterns(Section, frozen=True, kw_only=True):
-    """The settings that choose keys, and the advice for queue libraries."""
+    """The settings that choose keys, and what the node has seen of the keys."""
 
     id_keys: Annotated[list[str], _union]
     ordered_keys: Annotated[list[str], _union]
@@ -133,10 +134,12 @@ class KeyPatterns(Section, frozen=True, kw_only=True):
     """Why commands on majority keys wait."""
     other_patterns: Annotated[list[str], _union]
     """The members that have other patterns."""
-    libraries_at_risk: Annotated[list[str], _union]
-    advised_id_keys: Annotated[list[str], _union]
-    advised_ordered_keys: Annotated[list[str], _union]
-    advised_majority_keys: Annotated[list[str], _union]
+    local_keys: Annotated[list[str] | UnsetType, _union] = UNSET
+    exempt_keys: Annotated[list[str] | UnsetType, _union] = UNSET
+    found_majority_keys: Annotated[list[str] | UnsetType, _union] = UNSET
+    """The patterns under which a member has seen Docket."""
+    crossing: Annotated[dict[str, int] | UnsetType, partial(_by_key, sum)] = UNSET
+    """How many commands of the most frequent prefixes have gone to another site."""
 
 
 class CapUsage(Section, frozen=True, kw_only=True):

@@ -19,7 +19,8 @@ from twisted_kvs.replication.gossip.vectors import PeerVectors
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.majority.keys import MajorityKeys
-from twisted_kvs.requests.steps.pattern_advice import PatternAdvice
+from twisted_kvs.requests.pattern_report import PatternReport
+from twisted_kvs.requests.steps.crossings import Crossings
 from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.committer import Committer
 
@@ -41,7 +42,8 @@ class NodeStatus:
     _primary_order: PrimaryOrder
     _seed_join: SeedJoin
     _peer_vectors: PeerVectors
-    _advice: PatternAdvice
+    _pattern_report: PatternReport
+    _crossings: Crossings
     _majority: MajorityKeys
     _trends: OutageTrends
     _store_status: StoreStatus
@@ -132,18 +134,16 @@ class NodeStatus:
         return next(iter(order.queue()), None)
 
     def _key_patterns(self) -> KeyPatterns:
-        settings = self._runtime.settings
-        advice, majority = self._advice, self._majority
+        settings, rules = self._runtime.settings, self._runtime.key_rules
+        wait = self._majority.obstacle() if rules.has_majority_keys else None
         return KeyPatterns(
             id_keys=list(settings.id_keys),
             ordered_keys=list(settings.ordered_keys),
             majority_keys=list(settings.majority_keys),
-            majority_keys_wait=majority.obstacle()
-            if self._runtime.key_rules.has_majority_keys
-            else None,
-            other_patterns=list(advice.mismatched_peers()),
-            libraries_at_risk=list(advice.at_risk),
-            advised_id_keys=list(advice.advised.id_keys),
-            advised_ordered_keys=list(advice.advised.ordered_keys),
-            advised_majority_keys=list(advice.advised.majority_keys),
+            local_keys=list(settings.local_keys),
+            exempt_keys=list(settings.exempt_keys),
+            found_majority_keys=rules.found_patterns(),
+            majority_keys_wait=wait,
+            other_patterns=list(self._pattern_report.mismatched_peers()),
+            crossing=self._crossings.most_frequent(),
         )

@@ -87,6 +87,7 @@ class OperatorParts(Parts):
             replication.seed_join,
             replication.peer_vectors,
             requests.redis.advice,
+            requests.redis.crossings,
             requests.routing.majority,
             self.trends,
             self.store_status,

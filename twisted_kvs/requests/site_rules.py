@@ -20,7 +20,8 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.commands.node_state.list_reads import ListReads, RequestReads
 from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.causality import Dot, VersionVector, covers, leq
-from twisted_kvs.core.keys.rules import KeyRule, KeyRules
+from twisted_kvs.core.keys.rules import LOCAL, KeyRule, KeyRules, strictest
+from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.own_standing import OwnStanding
 
@@ -40,8 +41,21 @@ class SiteRules:
     def of(self, plans: Sequence[StepPlan]) -> KeyRule:
         """Return the strictest rule of the keys that some steps name."""
         if len(plans) == 1:
-            return self._rules.of_step(plans[0].declared_keys())
-        return self._rules.of_step([k for one in plans for k in one.declared_keys()])
+            return self._of_one(plans[0])
+        return strictest(map(self._of_one, plans)) if plans else self._rules.usual
+
+    def _of_one(self, plan: StepPlan) -> KeyRule:
+        rules, step = self._rules, plan.step
+        if plan.keys and not plan.uses_others and len(step.commands) == 1:
+            return rules.of_step(plan.keys)
+        keys = plan.declared_keys()
+        if not keys and rules.has_local_keys and plan.needs is not StepKind.READS:
+            # Only the running script shows its keys.  The site's primary must order it
+            # if they are local, and sends it back if they are not.
+            return LOCAL
+        rule = rules.of_step(keys)
+        job = rules.recognize(keys, step.token and step.token.may_write)
+        return rule if job is None else strictest([rule, job.rule])
 
     def id_offset(self) -> int | None:
         """

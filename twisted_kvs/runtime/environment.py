@@ -16,7 +16,6 @@ from twisted.internet.interfaces import IReactorTime
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
-from twisted_kvs.core.keys.patterns import PatternSettings
 from twisted_kvs.core.keys.rules import KeyRules
 from twisted_kvs.core.settings import Settings
 
@@ -92,12 +91,7 @@ class Runtime:
         object.__setattr__(self, "stalls", stalls)
         settings = self.settings
         rules = KeyRules(
-            PatternSettings(
-                settings.id_keys, settings.ordered_keys, settings.majority_keys
-            ),
-            site=settings.site,
-            is_solitary=settings.redis_local,
-            mark=settings.patterns_mark,
+            settings.patterns, site=settings.site, redis_local=settings.redis_local
         )
         object.__setattr__(self, "key_rules", rules)
 

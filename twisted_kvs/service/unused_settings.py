@@ -48,10 +48,16 @@ def unused_settings(configuration: Configuration, members: Members) -> list[str]
         ("KVS_LINK_PROXY", not configuration.link_file, "without KVS_LINK"),
         ("KVS_REDIS_LOCAL", settings.redis_local and is_alone, alone),
         (
-            "KVS_ORDERED_KEYS",
+            "KVS_LOCAL_KEYS",
             not (settings.site or settings.redis_local),
-            "without KVS_SITE or KVS_REDIS_LOCAL, because the primary of the cluster "
-            "then orders all Redis commands",
+            "without KVS_SITE, because the primary of the cluster then orders all "
+            "Redis commands",
+        ),
+        (
+            "KVS_ORDERED_KEYS",
+            not ((settings.site and settings.local_keys) or settings.redis_local),
+            "without KVS_SITE and KVS_LOCAL_KEYS, or KVS_REDIS_LOCAL, because the "
+            "primary of the cluster then orders all Redis commands",
         ),
         (
             "KVS_REDIS_COMMIT_MS",

@@ -60,9 +60,18 @@ POLICIES = (*["allkeys-lru"] * 3, "allkeys-random", "volatile-lru", "volatile-tt
 PAGE_ITEMS = (0, 0, 0, 1, 1, 2)
 _LAYOUTS = (*["aabb"] * 3, "abc", "abc", "aaabb", "abab", "aab", "abb", "abb", "ab")
 _ROUND_TRIPS_MS = (0, 20, 80, 80, 140, 250, 300)
-_ORDERED_KEYS = (*[()] * 6, ("r?", "m.s?"), ("r?", "x?"), ("0/x?", "m.r?"))
-"""Values of ``KVS_ORDERED_KEYS``.  Each leaves some of the keys in
-``workloads/redis_races.py`` to the sites."""
+_ALL = ("*",)
+_SITE_KEYS = (
+    *[((), ())] * 3,
+    *[(_ALL, ())] * 4,
+    (_ALL, ("r?", "m.s?")),
+    (_ALL, ("r?", "x?")),
+    (_ALL, ("0/x?", "m.r?")),
+    (("near", "r?"), ()),
+    (("near", "x?", "m.*"), ("m.r?",)),
+)
+"""Values of ``KVS_LOCAL_KEYS`` and ``KVS_ORDERED_KEYS``.  Each treats the keys of a
+race in ``workloads/redis_races.py`` alike."""
 
 
 def draw(
@@ -193,6 +202,7 @@ def draw_usual(
     if "lost-disk" in allowed and not may_destroy:
         history.insert(0, ("keep_only_copies",))
     has_orders = (sites and sites.named) or SETTINGS[settings].redis_local
+    local_keys, ordered_keys = rng.choice(_SITE_KEYS) if has_orders else (_ALL, ())
     return Plan(
         seed=seed,
         modes=tuple(mode.name for mode in chosen),
@@ -203,7 +213,8 @@ def draw_usual(
         policy=rng.choice(POLICIES) if EVICTIONS in chosen else "",
         page_items=rng.choice(PAGE_ITEMS),
         sites=sites,
-        ordered_keys=rng.choice(_ORDERED_KEYS) if has_orders else (),
+        local_keys=local_keys,
+        ordered_keys=ordered_keys,
         commit_ms=rng.choice(COMMITS_MS) if EARLY in chosen else 0,
         older="updates" in faults,
         faults=tuple(faults) if is_long else (),

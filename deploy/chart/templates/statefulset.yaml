@@ -20,21 +20,8 @@
 - name: KVS_SITE
   value: {{ quote . }}
 {{- end }}
-{{- $known := .Files.Get "files/libraries.json" | fromJson }}
-{{- $given := dict "KVS_ID_KEYS" (.Values.site).idKeys "KVS_ORDERED_KEYS" (.Values.site).orderedKeys "KVS_MAJORITY_KEYS" .Values.majorityKeys }}
-{{- range $variable := list "KVS_ID_KEYS" "KVS_ORDERED_KEYS" "KVS_MAJORITY_KEYS" }}
-{{- $patterns := get $given $variable | default list }}
-{{- range $library := $.Values.for }}
-{{- if not (hasKey $known (lower $library)) }}
-{{- fail (printf "for: got %q, expected one of: %s" $library (keys $known | sortAlpha | join ", ")) }}
-{{- end }}
-{{- with dig (lower $library) $variable list $known }}
-{{- if hasKey ($.Values.env | default dict) $variable }}
-{{- fail (printf "env.%s would replace the patterns for %s; move yours to site.idKeys, site.orderedKeys or majorityKeys" $variable $library) }}
-{{- end }}
-{{- $patterns = concat $patterns . }}
-{{- end }}
-{{- end }}
+{{- $site := .Values.site | default dict }}
+{{- range $variable, $patterns := dict "KVS_ID_KEYS" $site.idKeys "KVS_LOCAL_KEYS" $site.localKeys "KVS_ORDERED_KEYS" $site.orderedKeys "KVS_MAJORITY_KEYS" .Values.majorityKeys "KVS_EXEMPT_KEYS" .Values.exemptKeys }}
 {{- with $patterns }}
 - name: {{ $variable }}
   value: {{ uniq . | join "," | quote }}

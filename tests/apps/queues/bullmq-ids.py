@@ -1,9 +1,4 @@
-"""
-BullMQ counts its job ids.  A partition loses no job if the counter is an id key, or if
-each job has a ``jobId``; otherwise it does.
-
-The nodes have ``KVS_ID_KEYS=bull:*:id``, which holds only for the default prefix.
-"""
+"""BullMQ counts its job ids.  A partition loses no job, whatever its prefix is."""
 
 import asyncio
 from uuid import uuid4
@@ -12,7 +7,7 @@ from bullmq import Queue, Worker
 from common import OTHER_URL, PATIENCE_S, URL, network
 
 JOBS = 3
-PREFIXES = {"id-key": "bull", "own": "other", "neither": "other"}
+PREFIXES = {"default": "bull", "own": "immich_bull", "nested": "{app}:jobs"}
 
 
 def _options(url, name):
@@ -21,7 +16,7 @@ def _options(url, name):
 
 async def _add(url, name, job):
     queue = Queue(name, _options(url, name))
-    await queue.add(job, {}, {"jobId": str(uuid4())} if name == "own" else {})
+    await queue.add(job, {})
     await queue.close()
 
 
@@ -42,11 +37,9 @@ async def _main():
         for url in [URL, OTHER_URL] * JOBS:
             await _add(url, name, str(uuid4()))
     network("heal")
-    for name in "id-key", "own":
+    for name in PREFIXES:
         jobs = await _run_all(name)
         assert len(set(jobs)) == len(jobs) == 2 * JOBS, (name, jobs)
-    jobs = await _run_all("neither")
-    assert len(set(jobs)) == JOBS, jobs
 
 
 asyncio.run(_main())

@@ -92,28 +92,13 @@ class InitTests(SynchronousTestCase):
         self.assertIn("nothing written", self.init("a", "paris=d"))
         self.assertIn("resembles paris", self.init("pariss=f"))
 
-    def test_libraries(self) -> None:
-        """
-        ``--for`` adds the libraries' key patterns to the given ones, and the same call
-        can be repeated.
-        """
-        arguments = "--for", "BullMQ, prefect", "--for=django", "--id-keys=n", "a"
-        self.init(*arguments)
-        self.assertIn("nothing written", self.init(*arguments))
-        self.init("b")
-        for name in "a_8080", "b_8080":
-            settings = self.node(name).settings
-            self.assertEqual(settings.id_keys, ("n", "bull:*:id"))
-            self.assertEqual(settings.ordered_keys, ("bull:*",))
-            self.assertEqual(settings.majority_keys, ("prefect-server:*",))
-
-    def test_added_library(self) -> None:
-        """Old and new nodes get its patterns, and keep what the operator has added."""
+    def test_added_patterns(self) -> None:
+        """Old and new nodes get them, and keep what the operator has added."""
         self.init("a")
         with (self.top / "a_8080/node.env").open("a") as file:
             file.write("KVS_MAJORITY_KEYS=lock:*\n")
-        self.assertIn("restart the nodes", self.init("--for=docket", "b"))
-        self.assertIn("nothing written", self.init("--for=docket"))
+        self.assertIn("restart the nodes", self.init("--majority-keys=docket:*", "b"))
+        self.assertIn("nothing written", self.init("--majority-keys=docket:*"))
         (self.top / "a_8080/node.env").chmod(0o600)
         self.init("--id-keys=my:*:id")
         self.init("c")
@@ -125,22 +110,14 @@ class InitTests(SynchronousTestCase):
         for name in "b_8080", "c_8080":
             self.assertEqual(self.node(name).settings.majority_keys, ("docket:*",))
 
-    def test_mistyped_library(self) -> None:
-        """Nothing is written, and the error lists the names."""
-        for name in "bulmq", "":
-            self.assertIn("bull, bullmq", self.init("--for", name, "a", status=2))
-        self.assertFalse(self.top.exists())
-
     def test_space_in_a_list(self) -> None:
         """The rest of an option's list never becomes a node."""
         for typed in (
-            *("--for celery, rq", "--for celery rq", "--for celery RQ,resque"),
-            *("--for celery, resque", "--for celery ,resque", "--for celery , resque"),
             *("--id-keys n, m", "--ordered-keys n ,m", "--majority-keys n\\,, m"),
         ):
             self.assertIn("without spaces", self.init(*typed.split(), "a", status=2))
         self.assertFalse(self.top.exists())
-        self.init("--for=rails", "--id-keys=n\\,", "x=a,gitea", "y=rq")
+        self.init("--id-keys=n\\,", "x=a,gitea", "y=rq")
         self.assertEqual(self.node("gitea_8080").settings.id_keys, ("n\\,",))
 
     def test_url(self) -> None:
@@ -321,10 +298,13 @@ class InitTests(SynchronousTestCase):
         self.assertIn("a ] for each [", self.init("a", "--id-keys", "[a", status=2))
         ordered = "--ordered-keys", "bull:*", "--ordered-keys", r"3/*,a\,b"
         self.init("a", "--id-keys", "bull:*:id", *ordered, "--majority-keys", "4/*")
+        self.init("--local-keys", "cache:*", "--exempt-keys", "docket:*")
         self.init("b")
         settings = self.node("b_8080").settings
         self.assertEqual(settings.id_keys, ("bull:*:id",))
         self.assertEqual(settings.majority_keys, ("4/*",))
+        self.assertEqual(settings.local_keys, ("cache:*",))
+        self.assertEqual(settings.exempt_keys, ("docket:*",))
         self.assertEqual(settings.ordered_keys, ("bull:*", "3/*", r"a\,b"))
 
     def test_bad_sites(self) -> None:

@@ -62,7 +62,8 @@ OPTIONS = st.fixed_dictionaries(
     },
 )
 KEYS = st.dictionaries(
-    st.sampled_from(["id-keys", "ordered-keys", "majority-keys"]), PATTERNS
+    st.sampled_from(["id-keys", "local-keys", "ordered-keys", "majority-keys"]),
+    PATTERNS,
 )
 FOLDERS = ODD.map(lambda text: f"x{text.replace('/', '')}x")
 PLAIN: dict[str, Any] = {
@@ -170,7 +171,7 @@ class ReadBackTests(SynchronousTestCase):
         os.chdir(path.parent)
         node = configuration({}, "--env-file", str(path))
         settings = node.settings
-        patterns = *settings.id_keys, *settings.ordered_keys, *settings.majority_keys
+        patterns = [one for setting in settings.patterns for one in setting]
         self.assertEqual(len(node.warnings), len([*doubts(patterns)]), node.warnings)
         lines = path.read_bytes().splitlines()
         self.assertLessEqual(max(map(len, lines)), DOCKER_LINE_BYTES_MAX)

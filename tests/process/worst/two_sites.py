@@ -75,7 +75,7 @@ class TwoSites:
             zip(self.nodes, ports, strict=True)
         )
         for node, site in zip(self.nodes, ("east", "east", "west"), strict=True):
-            node.settings["KVS_SITE"] = site
+            node.settings |= {"KVS_SITE": site, "KVS_LOCAL_KEYS": "*"}
         self.idle_sessions = keys_of("session:idle", SESSIONS)
         self.largest = dict.fromkeys(self.nodes, 0)
 

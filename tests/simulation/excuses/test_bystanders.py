@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.simulation.cluster_case import ClusterCase
+from twisted_kvs.core.settings import Settings
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.fault_log import FaultLog
 from twisted_kvs.simulation.excuses.promises import NO_ANSWER, OLD_READS
@@ -97,7 +98,9 @@ class BystanderTests(ClusterCase):
 
     def test_stale_listing(self) -> None:
         """A page needs a write that died with its node, although no session does."""
-        simulation = Simulation(nodes=2, k=2, sites=Sites("ab", 80))
+        simulation = Simulation(
+            Settings(local_keys=("*",)), nodes=2, k=2, sites=Sites("ab", 80)
+        )
         clients, writer = simulation.clients, simulation.clients.sessions[0]
         for _ in range(2):  # The second push waits for the answer to the first.
             clients.put(0, 1, 0)

@@ -92,7 +92,7 @@ MUTATIONS = (
     Mutation(
         "R55",
         "a confirmation waits for the commit of its pop",
-        "is_same = not vector or order.first == order.of(self._sites.own).first",
+        "is_same = not vector or order.first == order.of(home).first",
         "is_same = not vector",
         "tests.resp.test_early_pops.ConfirmationTests.test_hurried_stop",
     ),

@@ -4,7 +4,93 @@ from __future__ import annotations
 
 from tests.simulation.mutations.mutation import History, Mutation
 
+DEFAULT = "tests.resp.test_site_keys.DefaultTests.test_"
+JOBS = "tests.resp.test_job_keys."
+
 MUTATIONS = (
+    Mutation(
+        "R48",
+        "a key that is not listed stays at its site",
+        'local = patterns.local_keys if self._is_current else ("*",)',
+        'local = ("*",)',
+        History(
+            "race draw=2 apart=False; race draw=1 apart=False",
+            nodes=2,
+            k=2,
+            sites=("ab", 80, True),
+            local_keys=(),
+        ),
+    ),
+    Mutation(
+        "R48",
+        "a node orders all keys while others have the last release",
+        "is_current = protocol >= RULES_PROTOCOL",
+        "is_current = True",
+        f"{DEFAULT}a_rolling_update",
+    ),
+    Mutation(
+        "R48",
+        "a script without keys leaves the primary of its local keys",
+        "if not keys and rules.has_local_keys and plan.needs is not StepKind.READS:",
+        "if False:",
+        f"{DEFAULT}a_prefix_for_each_site",
+    ),
+    Mutation(
+        "R48",
+        "a script lists ordered keys at its site",
+        "if context.writes.is_for_site and not context.node.key_rules.usual.is_local:",
+        "if False:",
+        f"{DEFAULT}reads_that_name_no_key",
+    ),
+    Mutation(
+        "R48",
+        "a listing passes no barrier",
+        "if leaves_site := self._barriers.are_needed(routing.site):",
+        "if leaves_site := False:",
+        f"{DEFAULT}a_listing_has_the_writes_of_its_site",
+    ),
+    Mutation(
+        "R48",
+        "Bull has ids only under its default prefix",
+        "key == self._job_counter or ",
+        "",
+        f"{JOBS}BullTests.test_both_sides_of_a_partition",
+    ),
+    Mutation(
+        "R48",
+        "Bull stays at its site under its own prefix",
+        "ORDERED if is_ordered else LOCAL",
+        "LOCAL",
+        f"{JOBS}BullTests.test_local_keys_leave_the_libraries_out",
+    ),
+    Mutation(
+        "R48",
+        "no key is exempt",
+        "self._knows_jobs and key not in self._exempt",
+        "self._knows_jobs",
+        f"{JOBS}BullTests.test_other_counters_have_no_gaps",
+    ),
+    Mutation(
+        "R53",
+        "Docket needs a majority only under its default prefix",
+        "for signature in DOCKET, BULL:",
+        "for signature in (BULL,):",
+        f"{JOBS}DocketTests.test_first_used_in_a_partition",
+    ),
+    Mutation(
+        "R53",
+        "a node does not learn prefixes from its peers",
+        "if peer in members.peers and header.rules_mark:",
+        "if False:",
+        f"{JOBS}DocketTests.test_all_members_learn_the_prefix",
+    ),
+    Mutation(
+        "R53",
+        "a primary learns no prefix from a script",
+        "job = rules.recognize(keys, token and token.may_write)",
+        "job = None",
+        f"{JOBS}DocketTests.test_a_vote_names_the_first_write",
+    ),
     Mutation(
         "R48",
         "all members share an offset",
@@ -29,8 +115,8 @@ MUTATIONS = (
     Mutation(
         "R48",
         "ordered keys stay at their site",
-        "needs_majority or key in self._ordered",
-        "needs_majority",
+        "and key not in self._ordered",
+        "",
         "tests.resp.test_site_keys.OrderedTests.test_scripts_and_transactions",
     ),
     Mutation(
@@ -43,7 +129,7 @@ MUTATIONS = (
     Mutation(
         "R48",
         "other keys of a pipeline go along with an ordered one",
-        "rules.of([step]) is not rules.of(self.steps.plans[:1])",
+        "rules.of((step,)) is not self._rule",
         "False",
         "tests.resp.test_site_keys.OrderedTests.test_a_pipeline_is_divided",
     ),

@@ -64,8 +64,8 @@ MUTATIONS = (
     Mutation(
         "R39",
         "each site runs its scripts in spite of KVS_REDIS_LOCAL",
-        "WHOLE_CLUSTER if settings.redis_local else self.own",
-        "self.own",
+        "WHOLE_CLUSTER if runtime.settings.redis_local else runtime.key_rules.home",
+        "runtime.key_rules.home",
         "tests.resp.test_sites.LatencyTests.test_redis_local",
     ),
     Mutation(

@@ -6,8 +6,7 @@ Invariants:
 * A file is only ever created.  So a second call completes an interrupted call, and a
   file that the operator has deleted is made anew.  Only ``update_copies`` and
   ``start_over`` replace files.  The exceptions are the files marked as ``GENERATED``,
-  the seeds (``KVS_JOIN``) of the founding nodes, and the key patterns of added
-  libraries.
+  the seeds (``KVS_JOIN``) of the founding nodes, and added key patterns.
 * Once ``cluster.json`` exists, only ``start_over`` makes a new secret, and no new CA is
   made: a node with a new secret or CA could not talk to the others.
 * Nothing is written before all files are made, so bad input leaves nothing behind.

@@ -44,10 +44,14 @@ class ClusterPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     id_keys: tuple[str, ...] = ()
     ordered_keys: tuple[str, ...] = ()
     majority_keys: tuple[str, ...] = ()
+    local_keys: tuple[str, ...] = ()
+    exempt_keys: tuple[str, ...] = ()
 
     @property
     def patterns(self) -> PatternSettings:
-        return PatternSettings(self.id_keys, self.ordered_keys, self.majority_keys)
+        return PatternSettings._make(
+            getattr(self, name) for name in PatternSettings._fields
+        )
 
     def encode(self) -> bytes:
         return msgspec.json.format(msgspec.json.encode(self)) + b"\n"

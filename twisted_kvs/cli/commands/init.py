@@ -7,7 +7,7 @@ import os
 import re
 import shlex
 from collections import Counter
-from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -20,7 +20,6 @@ from twisted_kvs.cli.client_options import GivenPath, flag, one_line_errors
 from twisted_kvs.cli.terminal import echo, own_command, warn
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadConfiguration
-from twisted_kvs.core.keys.libraries import BY_NAME, patterns_for
 from twisted_kvs.core.keys.patterns import (
     PatternSettings,
     doubts,
@@ -61,27 +60,8 @@ def _patterns(_: object, __: object, texts: Sequence[str]) -> tuple[str, ...]:
     return patterns
 
 
-def _libraries(_: object, __: object, texts: Sequence[str]) -> PatternSettings | None:
-    if not texts:
-        return None
-    _check_not_split(texts)
-    try:
-        return patterns_for(" ".join(texts).replace(",", " ").split() or [""])
-    except BadConfiguration as error:
-        raise click.BadParameter(str(error)) from None
-
-
 @click.command()
 @click.argument("nodes", metavar="NODE...", nargs=-1)
-@click.option(
-    "--for",
-    "needed",
-    metavar="LIBRARY,...",
-    multiple=True,
-    callback=_libraries,
-    help=f"Add the settings that these libraries need: {', '.join(sorted(BY_NAME))}.  "
-    "Also works for an existing cluster, without NODE.",
-)
 @click.option(
     "--dir",
     "directory",
@@ -122,22 +102,36 @@ def _libraries(_: object, __: object, texts: Sequence[str]) -> PatternSettings |
     metavar="PATTERNS",
     multiple=True,
     callback=_patterns,
-    help="Counters, such as 'bull:*:id', whose numbers no two nodes share.",
+    help="Counters, such as '*:next-id', whose numbers no two nodes share.",
+)
+@click.option(
+    "--local-keys",
+    metavar="PATTERNS",
+    multiple=True,
+    callback=_patterns,
+    help="Keys and databases, such as 'cache:*,3/*', whose Redis commands run at the "
+    "client's site.  Other keys have one order at all sites.",
 )
 @click.option(
     "--ordered-keys",
     metavar="PATTERNS",
     multiple=True,
     callback=_patterns,
-    help="Keys and databases, such as 'bull:*,3/*', whose Redis commands have one "
-    "order at all sites.",
+    help="Exceptions among the local keys, such as '*:lock'.",
+)
+@click.option(
+    "--exempt-keys",
+    metavar="PATTERNS",
+    multiple=True,
+    callback=_patterns,
+    help="Keys and databases that only look like those of a job library.",
 )
 @click.option(
     "--majority-keys",
     metavar="PATTERNS",
     multiple=True,
     callback=_patterns,
-    help="Keys and databases, such as 'docket:*', that in a partition only the side "
+    help="Keys and databases, such as 'lock:*', that in a partition only the side "
     "with most members serves.",
 )
 @flag(
@@ -154,7 +148,6 @@ def _libraries(_: object, __: object, texts: Sequence[str]) -> PatternSettings |
 )
 def init(
     nodes: Sequence[str],
-    needed: PatternSettings | None,
     directory: str,
     update_copies: bool,
     start_over: bool,
@@ -177,10 +170,10 @@ def init(
     at the top of --dir: they cannot be made again.
     """
     given = PatternSettings._make(map(options.pop, PatternSettings._fields))
-    if not (nodes or update_copies or start_over or any(given) or needed is not None):
+    if not (nodes or update_copies or start_over or any(given)):
         raise click.UsageError("Missing argument 'NODE...'.")
-    if needed is not None or any(given):
-        _check_not_list_items(nodes, libraries=() if needed is None else BY_NAME)
+    if any(given):
+        _check_not_list_items(nodes)
     if nodes and start_over:
         raise click.UsageError("--start-over takes no NODE; add new nodes before it")
     # Imported late, since this loads Twisted and cryptography, which is slow.
@@ -194,8 +187,8 @@ def init(
         files = ClusterFiles(Path(directory), datetime.now(UTC))
         earlier = files.read_plan()
         plan = _choose_plan(earlier, named, sites, options, directory)
-        if any(added := given if needed is None else given | needed):
-            plan = files.add_patterns(plan, added)
+        if any(given):
+            plan = files.add_patterns(plan, given)
         if start_over:
             plan = files.start_over(plan)
             named = plan.view
@@ -232,17 +225,11 @@ def init(
         echo(warning, err=True)
 
 
-def _check_not_list_items(nodes: Sequence[str], libraries: Container[str]) -> None:
-    """Refuse a NODE that continues an option's list, as in ``--for celery rq``."""
+def _check_not_list_items(nodes: Sequence[str]) -> None:
+    """Refuse a NODE that continues an option's list, as in ``--id-keys a ,b``."""
     for text in nodes:
         if text.startswith(","):
             raise click.UsageError(f"{text[:60]!r} begins with a comma; {_JOIN}")
-        for host in () if "=" in text else text.lower().replace(",", " ").split():
-            if host in libraries:
-                raise click.UsageError(
-                    f"{host} is a library: {_JOIN}; for a host with this name, write "
-                    f"{host}:{PORT_DEFAULT}"
-                )
 
 
 def _choose_plan(

@@ -75,7 +75,11 @@ def node_plans(plan: DemoPlan, directory: Path) -> list[NodePlan]:
 def _site_settings(port: int, ports: range) -> dict[str, str]:
     sites = {one: SITES[2 * n // len(ports)] for n, one in enumerate(ports)}
     distant = [f"{HOST}:{one}" for one in ports if sites[one] != sites[port]]
-    return {"KVS_SITE": sites[port], DISTANT: " ".join(distant)}
+    return {
+        "KVS_SITE": sites[port],
+        "KVS_LOCAL_KEYS": ",".join(f"{site}:*" for site in SITES),
+        DISTANT: " ".join(distant),
+    }
 
 
 def _shop_settings(number: int, port: int, directory: Path) -> dict[str, str]:

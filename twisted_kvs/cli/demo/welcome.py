@@ -24,6 +24,15 @@ def things_to_try(nodes: Sequence[NodePlan], kvs: str, ca: str | None = None) ->
         redis_tls = f"--tls --cacert {shlex.quote(ca)} "
         scheme, curl_tls = "https", f"--cacert {shlex.quote(ca)} "
         kvs = f"KVS_CA={shlex.quote(ca)} {kvs}"
+    redis = f"redis-cli {redis_tls}-p {last.redis_port}"
+    at_sites = (
+        "",
+        "Keys that begin with a site's name are local (KVS_LOCAL_KEYS), and quick.",
+        f"All others have one order, and take a round trip from {last.site}:",
+        "",
+        f"  time {redis} -r 20 incr {last.site}:visits",
+        f"  time {redis} -r 20 incr invoices",
+    )
     return "\n".join(
         (
             f"  {kvs} put --node {first.name} greeting hello",
@@ -32,6 +41,7 @@ def things_to_try(nodes: Sequence[NodePlan], kvs: str, ca: str | None = None) ->
             f"  {kvs} incr --node {nodes[min(2, len(nodes) - 1)].name} visits",
             f"  curl {curl_tls}{scheme}://{second.name}/kv-store/greeting",
             f"  redis-cli {redis_tls}-p {first.redis_port} get greeting",
+            *(at_sites if last.site else ()),
         )
     )
 

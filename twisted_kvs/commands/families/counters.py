@@ -7,9 +7,9 @@ client at each of two sites sends ``INCR a:id``, both may get 1, and one job ove
 the other.  To send all increments to one primary is not enough: in a partition each
 side has its own.
 
-So each node has its own remainder modulo ``ID_STEP``, which is 1,000.  For a key in
-``KVS_ID_KEYS``, a node rounds the sum up to the next number with its remainder.  Before
-either node has seen the other's increments::
+So each node has its own remainder modulo ``ID_STEP``, which is 1,000.  For the counter
+of Bull, or a key in ``KVS_ID_KEYS``, a node rounds the sum up to the next number with
+its remainder.  Before either node has seen the other's increments::
 
     the node with remainder 805    INCR a:id, three times:    805  1805  2805
     the node with remainder 609    INCR a:id, three times:    609  1609  2609

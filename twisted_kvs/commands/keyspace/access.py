@@ -1,8 +1,8 @@
 """
 Stops a command or script as soon as it does something that it may not do at this node.
 
-Take a cluster with two sites and ``KVS_ORDERED_KEYS=n``, so that the primary of the
-whole cluster must run all commands for the key ``n``.  A client at each site sends::
+Take a cluster with two sites and some local keys, but not ``n``: the primary of the
+whole cluster must run all commands for that key.  A client at each site sends::
 
     EVAL "return redis.call('INCR', 'n')" 0
 
@@ -30,7 +30,7 @@ R53, majority keys.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from msgspec import Struct
@@ -51,8 +51,8 @@ from .receipts import MustLeaveSite
 
 class NeedsMajority(Exception):
     """
-    A step has met a key of ``KVS_MAJORITY_KEYS``, but no majority of the members has
-    confirmed its request.
+    A step has met a majority key, but no majority of the members has confirmed its
+    request.
     """
 
 
@@ -72,9 +72,15 @@ class Access(Struct, gc=False):
     _is_in_script: bool = False
     _script_has_written: bool = False
     """Whether the running script has called a command that writes."""
+    _job_counter: str | None = None
+    """The key from which the last script's library takes the ids of jobs."""
 
-    def begin_script(self) -> None:
+    def begin_script(self, keys: Sequence[str]) -> None:
+        """:param keys: the first keys that the script declares."""
         self._is_in_script, self._script_has_written = True, False
+        rules, token = self._context.node.key_rules, self.token
+        job = rules.recognize(keys, token and token.may_write)
+        self._job_counter = None if job is None else job.counter
 
     def end_script(self) -> None:
         self._is_in_script = self._script_has_written = False
@@ -149,10 +155,17 @@ class Access(Struct, gc=False):
             )
 
     def check_listing(self, prefix: str) -> None:
-        """Check that the access token may read all keys with a prefix."""
+        """
+        Check that the access token may read all keys with a prefix.
+
+        :raises MustLeaveSite: if the listing may show ordered keys.
+        """
         if self.token is not None:
             self.token.check_right("read")
             self.token.check_key(prefix)
+        context = self._context
+        if context.writes.is_for_site and not context.node.key_rules.usual.is_local:
+            raise MustLeaveSite
 
     def check_first_run(self) -> None:
         """
@@ -168,10 +181,10 @@ class Access(Struct, gc=False):
     def id_offset(self, key: str) -> int | None:
         """
         Return the remainder modulo ``ID_STEP`` that all ids of this node have.  Return
-        None unless the key is in ``KVS_ID_KEYS``.
+        None unless the key makes ids.
         """
         context = self._context
-        if not context.node.key_rules.of(key).makes_ids:
+        if not (key == self._job_counter or context.node.key_rules.of(key).makes_ids):
             return None
         context.makes_ids = True
         if (offset := context.node.id_offset()) is None:

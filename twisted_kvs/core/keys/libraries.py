@@ -1,126 +1,88 @@
 """
-The queue libraries that this store knows, and the key patterns that each needs.
+What job libraries need of a cluster, and how a node knows their keys.
 
-Bull, for example, takes the ids of its jobs from ``INCR``.  Two nodes may return the
-same number, unless that counter is in ``KVS_ID_KEYS``.
+BullMQ takes the id of a job from ``INCR bull:mail:id``.  In a partition both sides
+count to 1, and at the heal one job replaces the other.  Docket counts the generations
+of a periodic task; the increments of both sides add up, each run takes itself for
+outdated, and the task stops.  An operator cannot be expected to know that, so
+``rules.py`` applies ``JOB_PATTERNS`` without a setting.
 
-``kvs init --for``, ``kvs import --check`` and the warning of a node all use this table.
-The Helm chart has a copy, ``files/libraries.json``, and a test checks that they agree.
+An application may choose its own prefix, which no pattern has.  But the scripts of
+these two libraries name several keys under it, and a ``Signature`` recognizes them:
+
+>>> BULL.find(["immich:thumbs:meta", "immich:thumbs:id", "immich:thumbs:wait"])
+'immich:thumbs:'
+>>> BULL.find(["map:7:marker", "map:7:id"]) is None
+True
+
+The cases are in ``tests/resp/test_job_keys.py``.
+
+Rules: R48, ordered keys and ids; R53, majority keys.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Sequence
 from typing import NamedTuple
 
-from twisted_kvs.core.errors import BadConfiguration
+from .patterns import PatternSettings
 
-from .patterns import PatternSettings, quote
-
-
-class QueueLibrary(NamedTuple):
-    """A queue library that needs key patterns."""
-
-    title: str
-    prefixes: Mapping[str, str]
-    """Its names for ``kvs init --for``, each with the default prefix of its keys."""
-    marker: str
-    """A regular expression for a key that only this library writes.  Its one group is
-    the prefix."""
-    templates: PatternSettings
-    """The patterns that it needs, with ``{}`` in place of the prefix."""
-    idle_marker: str = "(?!)"
-    """Like ``marker``, for keys that exist even if no worker runs."""
-    companions: tuple[str, ...] = ()
-    """Endings of keys that it uses together with a marker.  Under an unknown prefix,
-    a marker alone may be the key of another application."""
-    sample: str = "{key}"
-    """A key that the patterns must match, given the key that ``marker`` has found."""
-    needs_only_locks: bool = True
-    """Whether the library can use ``KVS_REDIS_LOCAL`` instead of ordered keys."""
-
-    def patterns(self, prefix: str) -> PatternSettings:
-        """Return the patterns that the library needs if its keys have this prefix."""
-        return PatternSettings._make(
-            tuple(one.format(quote(prefix)) for one in kind) for kind in self.templates
-        )
-
-
-def _ordered(*patterns: str) -> PatternSettings:
-    return PatternSettings(ordered_keys=patterns)
-
-
-LIBRARIES = (
-    QueueLibrary(
-        "Bull or BullMQ",
-        {"bull": "bull", "bullmq": "bull"},
-        r"([^:]{1,60}):.+:(?:meta-paused|stalled-check|marker)",
-        PatternSettings(id_keys=("{}:*:id",), ordered_keys=("{}:*",)),
-        idle_marker=r"(bull):.+:(?:id|meta)",
-        companions=(":wait", ":stalled"),
-        needs_only_locks=False,
+JOB_PATTERNS = PatternSettings(
+    id_keys=("bull:*:id",),
+    ordered_keys=(
+        "bull:*",
+        "arq:*",
+        "*celery-taskset-meta-*",  # The chords of Celery.
+        "*_queue_unique",  # Gitea.
+        "huey.*",
+        "*queues:*",  # Laravel.
+        "rq:*",
+        *("schedule", "retry"),  # Sidekiq.
     ),
-    QueueLibrary(
-        "Sidekiq",
-        {"sidekiq": ""},
-        r"()stat:processed",
-        _ordered("schedule", "retry"),
-        sample="schedule",
-    ),
-    QueueLibrary("RQ", {"rq": ""}, r"()rq:queues", _ordered("rq:*")),
-    QueueLibrary("Huey", {"huey": ""}, r"()huey\.schedule\..+", _ordered("huey.*")),
-    QueueLibrary("arq", {"arq": ""}, r"()arq:in-progress:.+", _ordered("arq:*")),
-    QueueLibrary(
-        "Laravel",
-        {"laravel": ""},
-        r"().{0,60}queues:.+:reserved",
-        _ordered("*queues:*"),
-    ),
-    QueueLibrary(
-        "Celery with chords",
-        {"celery": ""},
-        r"()celery-taskset-meta-.+\.j",
-        _ordered("celery-taskset-meta-*"),
-        needs_only_locks=False,
-    ),
-    QueueLibrary(
-        "Gitea",
-        {"gitea": ""},
-        r"().+_queue_unique",
-        _ordered("*_queue_unique"),
-        needs_only_locks=False,
-    ),
-    QueueLibrary(
-        "Docket or Prefect",
-        {"docket": "docket", "prefect": "prefect-server"},
-        r"([^:]{1,60}):(?:worker-tasks|task-workers):.+",
-        PatternSettings(majority_keys=("{}:*",)),
-        idle_marker=r"(docket|prefect-server):(?:queue|stream|runs:.+)",
-        companions=(":workers",),
-    ),
+    majority_keys=("docket:*", "prefect-server:*"),
 )
-_NEED_NOTHING = "channels", "django", "dramatiq", "fastapi", "flask", "rails", "taskiq"
-BY_NAME = dict.fromkeys(_NEED_NOTHING, PatternSettings()) | {
-    name: library.patterns(prefix)
-    for library in LIBRARIES
-    for name, prefix in library.prefixes.items()
-}
-"""The patterns for each name that ``kvs init --for`` accepts."""
+"""The patterns that the libraries need with their default prefixes."""
+KEYS_MAX = 20
+"""Limit for the keys of a step that are examined; the libraries name fewer."""
 
 
-def patterns_for(names: Iterable[str]) -> PatternSettings:
-    """
-    Return the patterns that some libraries need with their default prefixes.
+class Signature(NamedTuple):
+    """Keys that a library names together in one script or transaction."""
 
-    :raises BadConfiguration: if a name is unknown.
-    """
-    patterns = PatternSettings()
-    for name in names:
-        if name.lower() not in BY_NAME:
-            raise BadConfiguration(
-                f"got {name[:60]!r}, expected one of: {', '.join(sorted(BY_NAME))}; "
-                "for another queue, name its keys with --majority-keys; caches and "
-                "sessions need no setting"
-            )
-        patterns |= BY_NAME[name.lower()]
-    return patterns
+    markers: tuple[str, ...]
+    """One key has one of these endings; the text up to its colon is the prefix."""
+    companions: tuple[str, ...]
+    """Other keys go on like this after the prefix.  A marker alone may be the key of
+    another application."""
+    companions_min: int
+
+    def find(self, keys: Sequence[str]) -> str | None:
+        """Return the library's prefix, with its colon, if the keys are its own."""
+        keys = keys[:KEYS_MAX]
+        for marker in keys:
+            if marker.endswith(self.markers):
+                prefix = marker[: marker.rindex(":") + 1]
+                found = {
+                    key
+                    for key in keys
+                    if key.startswith(prefix)
+                    and key.startswith(self.companions, len(prefix))
+                }
+                if len(found) >= self.companions_min:
+                    return prefix
+        return None
+
+
+BULL = Signature(
+    markers=(":meta", ":meta-paused", ":marker", ":stalled-check"),
+    companions=("id", "wait", "active", "delayed", "completed", "stalled", "priorit"),
+    companions_min=2,
+)
+"""Bull and BullMQ; the prefix is that of one queue."""
+BULL_COUNTER = "id"
+DOCKET = Signature(
+    markers=(":stream", ":workers"),
+    companions=("runs:", "stream-id:", "worker-tasks:", "task-workers:"),
+    companions_min=1,
+)
+"""Docket, also in Prefect."""

@@ -1,6 +1,5 @@
 """
-The settings that choose keys: ``KVS_ID_KEYS``, ``KVS_ORDERED_KEYS`` and
-``KVS_MAJORITY_KEYS``.
+The settings that choose keys, such as ``KVS_LOCAL_KEYS``.
 
 Each pattern is a Redis glob, which applies to all databases, or ``DATABASE/GLOB``.
 
@@ -19,7 +18,13 @@ from twisted_kvs.core.errors import BadConfiguration
 from .databases import DATABASES, database_and_name
 from .globs import PATTERN_BYTES_MAX, expression, fixed_bytes, needle
 
-VARIABLES = "KVS_ID_KEYS", "KVS_ORDERED_KEYS", "KVS_MAJORITY_KEYS"
+VARIABLES = (
+    "KVS_ID_KEYS",
+    "KVS_ORDERED_KEYS",
+    "KVS_MAJORITY_KEYS",
+    "KVS_LOCAL_KEYS",
+    "KVS_EXEMPT_KEYS",
+)
 PATTERNS_MAX = 100
 _WORD = r"(?:\\.|[^,\s])+"
 _LISTED = re.compile(rf"{_WORD}(?:\s+{_WORD})*", re.DOTALL)
@@ -140,20 +145,18 @@ def sieve(patterns: Sequence[str]) -> Callable[[str], object] | None:
 
 
 class PatternSettings(NamedTuple):
-    """The values of the three settings, in the order of ``VARIABLES``."""
+    """The values of the settings, in the order of ``VARIABLES``."""
 
     id_keys: Sequence[str] = ()
     ordered_keys: Sequence[str] = ()
     majority_keys: Sequence[str] = ()
+    local_keys: Sequence[str] = ()
+    exempt_keys: Sequence[str] = ()
 
     def __or__(self, other: PatternSettings) -> PatternSettings:
         """Return the patterns of both, each once."""
         pairs = zip(self, other, strict=True)
         return PatternSettings._make(tuple(dict.fromkeys([*a, *b])) for a, b in pairs)
-
-    def at_one_site(self) -> PatternSettings:
-        """Leave out the ordered keys, which matter only with several sites."""
-        return self._replace(ordered_keys=())
 
     def lines(self) -> list[str]:
         """Return the lines that set the patterns, for a shell or a file of settings."""

@@ -113,19 +113,19 @@ class Settler:
         unsettled = self._unsettled
         return Terms(unsettled.vector, unsettled.losses, unsettled.is_wanted)
 
-    def terms_for_steps(self, *, site: str, ordered: bool, needs_commit: bool) -> Terms:
+    def terms_for_steps(
+        self, *, is_local: bool, ordered: bool, needs_commit: bool
+    ) -> Terms:
         """
-        Return the terms for steps.  Only the primary of this site answers them early.
+        Return the terms for steps.  Only a primary at this site answers them early.
 
+        :param is_local: whether the steps pass no barriers.
         :param needs_commit: whether the answer may show only durable writes.
         """
         unsettled, sites = self._unsettled, self._sites
         is_ordered = ordered or (sites.is_solitary and self._primary_order.is_primary)
         accepts_early = (
-            unsettled.is_wanted
-            and not needs_commit
-            and is_ordered
-            and site == sites.own
+            unsettled.is_wanted and not needs_commit and is_ordered and is_local
         )
         return Terms(unsettled.vector, unsettled.losses, accepts_early)
 
@@ -175,7 +175,8 @@ class Settler:
         """
         order, vector = self._primary_order, seen.vector
         # The primary that has answered early has the receipts, committed or not.
-        is_same = not vector or order.first == order.of(self._sites.own).first
+        home = self._runtime.key_rules.home
+        is_same = not vector or order.first == order.of(home).first
         if not (is_same and leq(vector, (await send()).payload.vector)):
             # Settle first, so that the removal replaces the receipts even at a replica
             # that has not received them.
@@ -225,7 +226,8 @@ class Settler:
             return
         losses = self._unsettled.losses
         options = RequestOptions(
-            early=seen, placement=Placement(ordered=True, site=self._sites.own)
+            early=seen,
+            placement=Placement(ordered=True, site=self._runtime.key_rules.home),
         )
         result = await self._barrier(EMPTY_PAYLOAD, options)
         self._unsettled.learn(result, losses)

@@ -42,7 +42,7 @@ class EarlyShortcuts:
 
     def __attrs_post_init__(self) -> None:
         settings = self._runtime.settings
-        self._pending, self._site = self._early_answers.pending, settings.site
+        self._pending = self._early_answers.pending
         self.sets_name_their_past = bool(settings.redis_commit_ms)
         """Whether a SET needs no check of the state: its request names the uncommitted
         writes that clients have seen, and the executor checks them."""
@@ -57,7 +57,7 @@ class EarlyShortcuts:
         seen = self._unsettled.vector
         if not (self._pending or seen):
             return DURABLE  # Nearly every GET ends here, so it saves the call below.
-        state = self._state_after(seen, self._site)
+        state = self._state_after(seen, self._runtime.key_rules.home)
         if state is APPLIED:
             self._unsettled.add(self._replica.applied_vv)
         return state

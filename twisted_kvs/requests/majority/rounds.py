@@ -232,12 +232,16 @@ class Rounds:
 
     def _needed(self) -> VersionVector:
         """Return the writes that the next primary must have."""
-        replica_set, mark = self.replica_set, self.runtime.settings.patterns_mark
+        replica_set, rules = self.replica_set, self.runtime.key_rules
         writes, stored = self.replica.majority_writes, self.committer.stored
         heard = [one for one in map(replica_set.of, self.members.peers) if one.wall_us]
         # Require all writes if a member has other patterns: it may send requests for
         # any key.
-        if writes is None or any(one.patterns_mark != mark for one in heard):
+        all_agree = all(
+            rules.agrees_with(one.patterns_mark, one.rules_mark, one.found_prefixes)
+            for one in heard
+        )
+        if writes is None or not (rules.has_majority_keys and all_agree):
             return stored.vv
         return writes.visible(stored)
 

@@ -14,6 +14,7 @@ from twisted_kvs.core.messages.results import Listed
 from twisted_kvs.requests.reads import ReadRequests
 from twisted_kvs.requests.request import SEVERAL_KEYS
 from twisted_kvs.requests.session_past import SessionPast
+from twisted_kvs.requests.steps.barriers import Barriers
 from twisted_kvs.requests.steps.routes import StepRoutes
 from twisted_kvs.requests.steps.sending import Routing
 
@@ -25,6 +26,7 @@ class SessionListings:
     _past: SessionPast
     _reads: ReadRequests
     _step_routes: StepRoutes
+    _barriers: Barriers
 
     async def page(self, selection: Selection, routing: Routing) -> Listed:
         """Return a page of a listing that includes all writes seen by clients."""
@@ -38,9 +40,14 @@ class SessionListings:
             ),
         )
         await self._past.settle()
+        past = self._past.payload
+        if leaves_site := self._barriers.are_needed(routing.site):
+            past = await self._barriers.barrier(past) or past
         page = await self._reads.route_read(
-            Operation.KEYS, SEVERAL_KEYS, self._past.payload, options, waits=True
+            Operation.KEYS, SEVERAL_KEYS, past, options, waits=True
         )
+        if leaves_site:
+            await self._barriers.bring_to_site(page.payload)
         self._past.learn_result(page)
         assert isinstance(page, Listed), page
         return page

@@ -20,6 +20,7 @@ from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.options import Placement, RequestOptions
 from twisted_kvs.core.messages.results import Replied
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.reads import ReadRequests
 from twisted_kvs.requests.routing.policy import RETRY_S
 from twisted_kvs.runtime.environment import Runtime
@@ -31,7 +32,17 @@ class Barriers:
 
     _runtime: Runtime
     _sites: Sites
+    _primary_order: PrimaryOrder
     _reads: ReadRequests
+
+    def are_needed(self, site: str) -> bool:
+        """Whether a request for the primary of a site leaves this site's primary."""
+        if site == self._sites.own:
+            return False
+        # Without local keys, a primary at this site has all the writes of the site.
+        first = self._primary_order.first
+        is_here = first is not None and self._sites.is_local(first)
+        return self._runtime.key_rules.has_local_keys or not is_here
 
     async def bring_to_site(self, past: Payload) -> None:
         """

@@ -35,7 +35,6 @@ from collections.abc import Callable, Sequence
 from attrs import define
 from twisted.internet.defer import Deferred, ensureDeferred, fail
 
-from twisted_kvs.cluster.sites import Sites
 from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.messages.options import LinkOptions, RequestOptions
 from twisted_kvs.core.messages.results import Rejected, Replied, Result, WriteOutcome
@@ -54,7 +53,6 @@ class StepRequests:
     """Sends steps after the writes that they must follow, and checks the result."""
 
     _runtime: Runtime
-    _sites: Sites
     _forwarder: Forwarder
     _step_sender: StepSender
     _barriers: Barriers
@@ -81,11 +79,11 @@ class StepRequests:
         :raises KVSError: if nothing was written.  ``Unanswered`` means that the steps
             may have run.
         """
-        is_local, runtime = routing.site == self._sites.own, self._runtime
+        is_local, runtime = not self._barriers.are_needed(routing.site), self._runtime
         if budget is None:
             budget = Budget.begin(runtime.settings, runtime.now(), waits=True)
         terms = self._settler.terms_for_steps(
-            site=routing.site,
+            is_local=is_local,
             ordered=routing.ordered,
             needs_commit=needs_commit or routing.majority,
         )

@@ -9,14 +9,15 @@ from twisted_kvs.commands.table import DROP_EXPIRED, RESTORE
 from twisted_kvs.metrics import Parts
 from twisted_kvs.replication.wiring import ReplicationParts
 from twisted_kvs.requests.background.active_expiry import ActiveExpiry
+from twisted_kvs.requests.pattern_report import PatternReport
 from twisted_kvs.requests.peers import Peers
 from twisted_kvs.requests.pubsub import PubSub
 from twisted_kvs.requests.queues.confirmations import Confirmations
 from twisted_kvs.requests.queues.redelivery import Redelivery
 from twisted_kvs.requests.steps.barriers import Barriers
+from twisted_kvs.requests.steps.crossings import Crossings
 from twisted_kvs.requests.steps.http_steps import HttpSteps
 from twisted_kvs.requests.steps.node_steps import NodeSteps
-from twisted_kvs.requests.steps.pattern_advice import PatternAdvice
 from twisted_kvs.requests.steps.receipt_removal import ReceiptRemover
 from twisted_kvs.requests.steps.resending import StepResender
 from twisted_kvs.requests.steps.routes import StepRoutes
@@ -45,14 +46,14 @@ class RedisParts(Parts):
     ) -> None:
         runtime, members = cluster.runtime, cluster.members
         replica, storage = cluster.replica, cluster.storage
-        self.advice = PatternAdvice(
-            runtime.settings,
-            members,
-            replication.replica_set,
-            tell_peers=replication.messenger.announce_key_at_risk,
+        self.advice = PatternReport(runtime, members, replication.replica_set)
+        self.crossings = Crossings(
+            runtime.key_rules, members.sites, replication.primary_order
         )
         sites = members.sites
-        self.barriers = Barriers(runtime, sites, reading.reads)
+        self.barriers = Barriers(
+            runtime, sites, replication.primary_order, reading.reads
+        )
         self.resender = StepResender(
             runtime, writing.writes, self.barriers, reading.settler
         )
@@ -60,7 +61,7 @@ class RedisParts(Parts):
             runtime,
             replication.primary_order,
             local.site_rules,
-            self.advice,
+            self.crossings,
             reading.reads,
             writing.writes,
             self.resender.finish,
@@ -70,7 +71,6 @@ class RedisParts(Parts):
         )
         self.step_requests = StepRequests(
             runtime,
-            sites,
             routing.forwarder,
             self.step_sender,
             self.barriers,

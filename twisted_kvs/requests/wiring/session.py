@@ -55,7 +55,9 @@ def open_session(
             settler=reading.settler,
         ),
         gets=DirectGets(past, local.door, reading.direct_reads),
-        listings=SessionListings(past, reading.reads, redis.step_routes),
+        listings=SessionListings(
+            past, reading.reads, redis.step_routes, redis.barriers
+        ),
         transfer=SessionTransfer(
             past=past,
             door=local.door,

@@ -118,20 +118,32 @@ REDIS_LOCAL = Variable(
 ID_KEYS = Variable(
     "id-keys",
     "KVS_ID_KEYS",
-    "patterns of counters, such as bull:*:id, whose increments return a number that no "
+    "patterns of counters, such as *:next-id, whose increments return a number that no "
     "other node returns; the same on all nodes (default: none)",
+)
+LOCAL_KEYS = Variable(
+    "local-keys",
+    "KVS_LOCAL_KEYS",
+    "patterns and databases, such as cache:*,3/*, whose Redis commands run at the "
+    "primary of the site, not that of the whole cluster; the same on all nodes "
+    "(default: none)",
 )
 ORDERED_KEYS = Variable(
     "ordered-keys",
     "KVS_ORDERED_KEYS",
-    "patterns and databases, such as jobs:*,3/*, whose Redis commands run at the "
-    "primary of the whole cluster, not that of the site; the same on all nodes "
-    "(default: none)",
+    "exceptions among the local keys, such as *:lock, whose Redis commands run at the "
+    "primary of the whole cluster; the same on all nodes (default: none)",
+)
+EXEMPT_KEYS = Variable(
+    "exempt-keys",
+    "KVS_EXEMPT_KEYS",
+    "patterns and databases, such as docket:*, that a node never takes for the keys of "
+    "a job library; the same on all nodes (default: none)",
 )
 MAJORITY_KEYS = Variable(
     "majority-keys",
     "KVS_MAJORITY_KEYS",
-    "patterns and databases, such as docket:*, whose Redis commands are ordered, and "
+    "patterns and databases, such as lock:*, whose Redis commands are ordered, and "
     "in a partition run only on the side with most members; the same on all nodes "
     "(default: none)",
 )
@@ -243,7 +255,7 @@ since all users of a machine could read the proxy's password there.
 VARIABLES = (
     *(K, VIEW, JOIN, IPPORT, LISTEN, DATA_DIR, SECRET_FILE, AUTH_FILE, DRAIN),
     *(REDIS_LISTEN, REDIS_ANNOUNCE, CORS_ORIGINS, GROUPS, SITE, OLD_SITE, LINK),
-    *(ID_KEYS, ORDERED_KEYS, MAJORITY_KEYS),
+    *(ID_KEYS, LOCAL_KEYS, ORDERED_KEYS, MAJORITY_KEYS, EXEMPT_KEYS),
     *(TLS_CERT, TLS_KEY, TLS_CA, TLS),
     *(DATA_BYTES_MAX, EVICTION_POLICY),
     *(LOG_FORMAT, LOG_LEVEL),

@@ -118,6 +118,7 @@ class ConcurrentClients:
                 self._testbed.monitor.sites.check_local(
                     client.process.name,
                     call,
+                    words=[word for words in call.commands for word in words],
                     sent=self._sent_at[client.racer],
                     plain=names <= _HARMLESS,
                 )

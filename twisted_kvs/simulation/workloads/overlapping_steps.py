@@ -94,7 +94,7 @@ class OverlappingSteps(ScriptedClients):
         self._cluster.network.faults.bytes_per_s = 0
 
     def _begin(self, draw: int) -> None:
-        """Start a race at the primary's site; it goes on until ``_conclude``."""
+        """Start a race of one primary's clients; it goes on until ``_conclude``."""
         testbed, now = self._testbed, self._testbed.timeline.now
         rng = self._rng = Random(f"{draw} {self._serial()}")
         patterns = self._cluster.settings.majority_keys
@@ -104,10 +104,11 @@ class OverlappingSteps(ScriptedClients):
         self._keys = [pattern.replace("*", name) for name in names]
         self._began, self._race, self._running = now, [], list(self._cluster.nodes)
         primary, outside = testbed.primary(), (Cause.REMOVED, Cause.NOT_ADDED)
+        share_order = testbed.monitor.sites.share_order
         self._nodes = [
             node
             for node, name in enumerate(testbed.names)
-            if testbed.monitor.sites.are_together(name, testbed.at(primary))
+            if share_order(name, testbed.at(primary), self._keys[0], since=now)
             if not testbed.timeline.find(outside, since=now, node=name)
         ]
         # Only the first long step and one short step race for this new key.

@@ -67,28 +67,34 @@ class Overload:
         for first in range(0, clients, CLIENTS_PER_KEY_MAX):
             key = f"busy{self._serial()}"
             homes[key] = nodes[(draw + len(races)) % len(nodes)]
-            rivals = self._with_primary_of(homes[key], nodes)
+            rivals = self._with_primary_of(homes[key], nodes, key)
             races[key] = [
                 crowd.add(rng.choice(rivals), self._script(key, ms, rounds))
                 for _ in range(min(CLIENTS_PER_KEY_MAX, clients - first))
             ]
         crowd.run(self._on_time_step)
         for key, racers in races.items():
-            for process in self._with_primary_of(homes[key], self._members(crowd))[:1]:
+            members = self._members(crowd)
+            for process in self._with_primary_of(homes[key], members, key)[:1]:
                 racers.append(crowd.add(process, self._script(key, 0, 1)))
         crowd.run(self._on_time_step)
         evicted = testbed.monitor.evictions.any_since
         keys = [key for key in races if not evicted(since, [key, f"{key}.lock"])]
         self._check([races[key] for key in keys], since)
 
-    def _with_primary_of(self, home: Process, nodes: list[Process]) -> list[Process]:
+    def _with_primary_of(
+        self, home: Process, nodes: list[Process], key: str
+    ) -> list[Process]:
         """
         Return the ``nodes`` whose scripts are ordered with the scripts at ``home``.
         """
         cluster, sites = self._testbed.cluster, self._testbed.monitor.sites
         if cluster.settings.redis_local or not cluster.sites:
             return nodes
-        return [one for one in nodes if sites.are_together(one.name, home.name)]
+        now = cluster.clock.seconds()
+        return [
+            x for x in nodes if sites.share_order(x.name, home.name, key, since=now)
+        ]
 
     def _members(self, crowd: ConcurrentClients) -> list[Process]:
         """Return the awake processes, except those that are not added yet."""

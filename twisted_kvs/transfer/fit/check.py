@@ -18,8 +18,6 @@ from typing import Any
 from twisted_kvs.commands.sequences.consumer_group import CONSUMERS_MAX, GROUPS_MAX
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.keys.databases import NAME_BYTES_MAX
-from twisted_kvs.core.keys.libraries import LIBRARIES
-from twisted_kvs.core.keys.patterns import PatternSettings
 from twisted_kvs.core.settings import EVICTION_POLICIES, MIB, NO_EVICTION
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.resp.commands.table import COMMANDS
@@ -51,7 +49,7 @@ LARGE_ITEMS = 100_000
 The check reports keys with more items than this.  A command that goes through so many
 items keeps other writers waiting for seconds.
 """
-NAMED_MAX, ADVISED_MAX = 3, 40
+NAMED_MAX = 3
 _SCAN_COUNT = b"200"
 _CALLS = re.compile(r"^cmdstat_([^:]+):calls=([1-9][0-9]*)", re.MULTILINE)
 _OPERATOR_COMMANDS = re.compile(
@@ -61,7 +59,18 @@ _OPERATOR_COMMANDS = re.compile(
 )
 """Commands of operators, replicas and monitoring, on which no application depends."""
 _REFUSED_SUBCOMMANDS = {"function|restore"}
-_OTHER_LIBRARIES = {
+_LIBRARIES = {
+    "Bull or BullMQ": r"[^:]+:.+:(?:meta-paused|stalled-check|marker)"
+    r"|bull:.+:(?:id|meta)",
+    "Sidekiq": r"stat:processed",
+    "RQ": r"rq:queues",
+    "Huey": r"huey\.schedule\..+",
+    "arq": r"arq:in-progress:.+",
+    "Laravel": r".{0,60}queues:.+:reserved",
+    "Celery with chords": r"celery-taskset-meta-.+\.j",
+    "Gitea": r".+_queue_unique",
+    "Docket or Prefect": r"[^:]+:(?:worker-tasks|task-workers):.+"
+    r"|(?:docket|prefect-server):(?:queue|stream|runs:.+)",
     "Celery": r"_kombu\.binding\..+|celery-task-meta-.+",
     "Django sessions": r".*django\.contrib\.sessions\..+",
     "Django cache": r"[^:]*:1:(?!django\.contrib\.sessions).+",
@@ -71,9 +80,8 @@ _OTHER_LIBRARIES = {
     "Flask-Caching": r"flask_cache_.+",
     "Rack::Attack": r".*rack::attack:.+",
 }
-"""The libraries that need no setting, each with a regular expression for its keys."""
-_MARKERS = tuple(re.compile(f"{one.marker}|{one.idle_marker}") for one in LIBRARIES)
-_OTHER_MARKERS = {name: re.compile(keys) for name, keys in _OTHER_LIBRARIES.items()}
+"""The known libraries, each with a regular expression for its keys."""
+_MARKERS = {name: re.compile(keys) for name, keys in _LIBRARIES.items()}
 
 
 @dataclass
@@ -107,8 +115,6 @@ class Fit:
     """The names of the libraries of functions.  Only running their code would show
     whether they keep state in variables."""
     libraries: dict[str, None] = field(default_factory=dict)
-    patterns: PatternSettings = field(default_factory=PatternSettings)
-    """The key patterns that the libraries need."""
 
     @property
     def obstacles(self) -> list[str]:
@@ -279,12 +285,6 @@ def _has_few_groups(redis: RedisSocket, name: bytes) -> bool:
 
 
 def _recognize(fit: Fit, name: str) -> None:
-    for library, marker in _OTHER_MARKERS.items():
+    for library, marker in _MARKERS.items():
         if marker.fullmatch(name):
             fit.libraries[library] = None
-    for queue, marker in zip(LIBRARIES, _MARKERS, strict=True):
-        if match := marker.fullmatch(name):
-            is_new = queue.title not in fit.libraries
-            fit.libraries[queue.title] = None
-            if is_new or sum(map(len, fit.patterns)) < ADVISED_MAX:
-                fit.patterns |= queue.patterns(match[match.lastindex or 0])

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from textwrap import fill
 
-from twisted_kvs.core.keys.patterns import PatternSettings
 from twisted_kvs.core.settings import MIB
 
 from . import node_rates
@@ -30,8 +29,6 @@ def as_fields(fit: Fit) -> dict[str, object]:
         "unchecked_functions": sorted(fit.functions),
         "libraries": sorted(fit.libraries),
         "settings": fit.settings,
-        "queue_settings": fit.patterns.at_one_site().lines(),
-        "site_settings": fit.patterns.lines(),
         "speed_settings": fit.speed_settings,
     }
 
@@ -100,15 +97,11 @@ def _commands(fit: Fit) -> str:
 
 
 def _settings(fit: Fit) -> Iterator[str]:
-    none = "no recognized library needs one"
-    ordered = PatternSettings(ordered_keys=fit.patterns.ordered_keys)
-    for title, lines, why in (
-        ("Cap and policy", fit.settings, "there is no maxmemory"),
-        ("To keep jobs through a failover", fit.patterns.at_one_site().lines(), none),
-        ("With several sites", ordered.lines(), none),
-    ):
-        yield f"{title}:" if lines else f"{title}: no setting, since {why}."
-        yield from (f"  {line}" for line in lines)
+    if fit.settings:
+        yield "Cap and policy:"
+        yield from (f"  {line}" for line in fit.settings)
+    else:
+        yield "Cap and policy: no setting, since there is no maxmemory."
     if fit.speed_settings:
         yield "For faster writes, since the source also answers before it syncs:"
         yield from (f"  {line}" for line in fit.speed_settings)

@@ -170,7 +170,6 @@ function drawOutlook({ compaction, disk, key_patterns: patterns, no_primary_s: n
   const sentences = isLost || removed ? [] : [
     typeof noPrimaryS === "number" && `This node has had no primary for ${span(noPrimaryS)}: conditional writes fail.`,
     ...patterns.other_patterns.map((name) => `Node ${numbers[name]} has other key patterns.`),
-    ...patterns.libraries_at_risk.map((name) => `Jobs of ${name} are at risk: kvs status names the missing setting.`),
     ...blocking,
     blocking.length && `That costs ${inMiB(compaction.waiting_bytes)}\u00a0MiB so far.`,
     fullInS < (blocking.length ? Infinity : FULL_SOON_S) && `At this rate the disk is full in ${span(fullInS)}.`,

@@ -10,12 +10,13 @@ Rule: R53, majority keys.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from twisted_kvs.core.causality import VersionVector, including, meet
 from twisted_kvs.core.formats.wire import WireVector
 from twisted_kvs.core.keys.rows import head_of
+from twisted_kvs.core.keys.rules import KeyRules
 from twisted_kvs.core.replica.state import ReplicaState
 from twisted_kvs.core.versions import Version
 
@@ -23,17 +24,15 @@ from twisted_kvs.core.versions import Version
 class MajorityWrites(NamedTuple):
     """Reads and extends ``ReplicaState.majority_writes``."""
 
-    keys: Container[str]
-    patterns_mark: int
-    """A checksum of the configured patterns of majority keys."""
+    rules: KeyRules
 
     def _covering(self, state: ReplicaState) -> WireVector:
         """
         Return a vector that covers the writes of majority keys in a state record; if
-        the record was stored with other key patterns, return its whole version vector.
+        the record was stored with other majority keys, return its whole version vector.
         """
         mark, vector = state.majority_writes or (None, {})
-        return vector if mark == self.patterns_mark else state.vv
+        return vector if mark == self.rules.majority_mark else state.vv
 
     def visible(self, state: ReplicaState) -> VersionVector:
         """
@@ -44,12 +43,16 @@ class MajorityWrites(NamedTuple):
 
     def after(
         self, state: ReplicaState, stored: Iterable[Version]
-    ) -> tuple[int, WireVector]:
+    ) -> tuple[int, WireVector] | None:
         """
-        Return ``majority_writes`` for the next state, whose commit adds ``stored``.
+        Return ``majority_writes`` for the next state, whose commit adds ``stored``;
+        None if the node has no majority keys.
         """
-        vector = self._covering(state)
+        if not self.rules.has_majority_keys:
+            return None
+        vector, rule_of = self._covering(state), self.rules.of
         for new in stored:
-            if new.counter > vector.get(new.actor, 0) and head_of(new.key) in self.keys:
+            is_new = new.counter > vector.get(new.actor, 0)
+            if is_new and rule_of(head_of(new.key)).needs_majority:
                 vector = including(vector, new.dot)
-        return self.patterns_mark, vector
+        return self.rules.majority_mark, vector

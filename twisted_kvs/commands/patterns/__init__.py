@@ -1,1 +1,0 @@
-"""Glob patterns, and the settings and channel names that use them."""
