@@ -24,7 +24,7 @@ Rule: R27, expiry.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from math import inf
 
 from twisted_kvs.core.causality import Name
@@ -83,6 +83,21 @@ class WallClock:
         if (least, most) != old:
             self._offsets[peer] = least, most
             self._find_median()
+
+    def earliest_us(self, peers: Iterable[Name], at: float) -> int:
+        """
+        Return a time that the own clocks of this node and of these peers have passed
+        when news of a moment can first reach them.
+
+        A peer counts only if its clock is certainly behind.  A smaller difference is
+        less than the time that a message takes to that peer.
+
+        :param at: the moment, in monotonic seconds.
+        """
+        own_us = self.own_us() - self._now() * 1e6
+        bounds = [self._offsets.get(peer, _UNKNOWN) for peer in peers]
+        behind = [least for least, most in bounds if most < own_us]
+        return int(at * 1e6 + min(behind, default=own_us))
 
     def _find_median(self) -> None:
         peers = self._peers()

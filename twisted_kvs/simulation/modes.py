@@ -140,6 +140,7 @@ PLAIN = Mode(
             (0, 0, 100, 1000, 5000),
             needs="partition",
         ),
+        form("replace_first_try", NODE, KEY, DRAW, needs="partition"),
         form("drop_writes_at_proxy", NODE, NODE, needs="isolated-proxy"),
         form("restart_primary", DRAW, (False, False, True), needs="stop"),
         form("remove_primary", NODE, DRAW, needs="stop views"),

@@ -59,7 +59,7 @@ MUTATIONS = (
     Mutation(
         "R13",
         "a forwarded write does not replace what the forwarder has",
-        "upto={} if is_covered else replica.has(request.keys),",
+        "upto={} if is_covered else self._second_tries.replaced(request),",
         _NONE,
         History(
             "lose percent=100; put node=n1; advance milliseconds=10; end_noise; "

@@ -14,7 +14,14 @@ import msgspec
 from twisted_kvs.core.causality import Dot, Name
 from twisted_kvs.core.formats.wire import SiteName, WireVector
 
-from .options import Attempt, LinkOptions, Placement, ReadOptions, RequestOptions
+from .options import (
+    Attempt,
+    LinkOptions,
+    Placement,
+    ReadOptions,
+    Repeat,
+    RequestOptions,
+)
 from .quotas import Quota, UsageQuestion
 from .requests import (
     ALL_KEYS,
@@ -66,6 +73,7 @@ class WireOptions(
     quota: Quota | None = None
     asks_usage: UsageQuestion | None = None
     early: WireVector | None = None
+    repeat: Repeat | None = None
 
 
 NO_WIRE_OPTIONS = WireOptions()
@@ -96,6 +104,7 @@ def to_wire(options: RequestOptions) -> WireOptions:
         tried=attempt.tried,
         skipped=attempt.skipped,
         repeats_after_s=attempt.repeats_after_s,
+        repeat=attempt.repeat,
         fetch_s=attempt.fetch_s,
         patient=attempt.patient,
         is_owner=link.is_owner,
@@ -134,6 +143,7 @@ def from_wire(wire: WireOptions) -> RequestOptions:
             tried=wire.tried,
             skipped=wire.skipped,
             repeats_after_s=wire.repeats_after_s,
+            repeat=wire.repeat,
             fetch_s=wire.fetch_s,
             patient=wire.patient,
         ),

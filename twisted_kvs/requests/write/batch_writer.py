@@ -34,6 +34,7 @@ from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.requests.accepted import Accepted
 from twisted_kvs.requests.in_flight import InFlight
 from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.requests.second_tries import SecondTries
 from twisted_kvs.storage.committer import Committer
 
 from .acks import PendingAcks
@@ -54,6 +55,7 @@ class BatchWriter:
     standing: OwnStanding
     pending_acks: PendingAcks
     in_flight: InFlight
+    second_tries: SecondTries
     on_minted: OnMinted | None = None
 
     def mint(
@@ -75,6 +77,11 @@ class BatchWriter:
         if batch.edited or batch.renewed:
             old_disks = self.standing.old_disks
             old_disks.before_changing(batch.values, batch.edited, batch.renewed)
+        dating = None
+        if batch.first_us is not None:
+            derived = batch.edited | batch.renewed.keys()
+            keys = [key for key, _, _ in batch.values if key not in derived]
+            dating = self.second_tries.dating(first, batch.first_us, keys)
         written = replica.put_together(
             batch.values,
             Payload(join(batch.vector, first.upto, seen), batch.lamport),
@@ -83,6 +90,7 @@ class BatchWriter:
             edited=batch.edited,
             # The timestamp of an HTTP write is always the wall clock of its node.
             outranks=first.waits and not first.transfer_s,
+            dating=dating,
         )
         committer.correct(batch.size, [one.version for one in written])
         records, at, ahead_us = [], 0, replica.editor.clock_ahead_us

@@ -63,8 +63,9 @@ class Batcher:
         """
         request, batch = accepted.request, self.open_batch
         options = request.options
+        is_special = options.steps or options.hidden or options.attempt.repeat
         may_share = not (
-            options.steps or options.hidden or accepted.has_lists or must_be_alone
+            is_special or accepted.has_lists or must_be_alone
         ) and self._replica.has_all(request.payload.vector, request.upto)
         if batch is not None and not (
             may_share
@@ -89,12 +90,14 @@ class Batcher:
         payload, unusable = split_payload(self._replica, request.payload)
         wall_us = self._runtime.wall_us()
         self._replica.editor.set_clock_ahead(self._runtime.wall_clock.ahead_us)
+        repeat = request.options.attempt.repeat
         return OpenBatch(
             vector=payload.vector,
             lamport=payload.lamport,
             unusable=unusable,
             wall_us=wall_us,
             was_fresh=self._standing.is_fresh,
+            first_us=None if repeat is None else repeat.first_us,
         )
 
     def add(self, batch: OpenBatch, accepted: Accepted) -> bool:

@@ -102,9 +102,8 @@ class LongBatches:
         for key, _, _ in () if step.snapshot.had_all else values:
             await step.wait_for_time()
             versions.follow(key)
-        versions.begin(
-            len(values), ts=self._runtime.wall_clock.own_us(), staged=is_staged
-        )
+        ts = self._runtime.wall_clock.own_us()
+        versions.begin(len(values), ts=ts, staged=is_staged, first_us=batch.first_us)
         self._evictor.charge(batch.size, values)
         commit, part_max = 0, 2 * self._runtime.settings.fold_versions
         for at, write in enumerate(values):

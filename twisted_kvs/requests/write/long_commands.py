@@ -75,6 +75,10 @@ class LongCommands:
         context = self._step_contexts.of(request, batch)
         writer = replica.writers.spare[step.worker]
         editor = replica.editor.for_long_step(writer.actor)
+        if request.conditional:
+            batch.first_us = None  # It is unknown which later writes the step reads.
+        elif batch.first_us is not None:
+            editor = editor.dated(batch.first_us)
         context.writes = replace(context.writes, editor=editor)
         for write in request.writes:
             if write.expects is not None:

@@ -22,18 +22,14 @@ from twisted_kvs.core.errors import (
     Unanswered,
 )
 from twisted_kvs.core.messages.requests import Operation, meets
-from twisted_kvs.core.replica.records.executed import FORWARDED_S
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.freshness.finished_writes import FinishedWrites
 from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.requests.second_tries import SecondTries
 from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.committer import Committer
-
-TRANSIT_S = 0.5
-"""The time allowed for a forwarded request to be in transit, when a replica judges
-whether it would still remember an earlier try."""
 
 
 @define(eq=False, repr=False, slots=False)
@@ -48,9 +44,7 @@ class PrimaryChecks:
     _primary_order: PrimaryOrder
     _finished_writes: FinishedWrites
     _is_local: Callable[[str], bool]
-
-    def __attrs_post_init__(self) -> None:
-        self._began_at = self._runtime.now()
+    _second_tries: SecondTries
 
     def refusal(self, request: KeyRequest, *, may_ask: bool) -> KVSError | None:
         """
@@ -65,6 +59,10 @@ class PrimaryChecks:
         # With a full disk nothing is written, and the client gets the disk's error.
         if not (order.is_primary or self._committer.is_failing):
             raise NotPrimary(f"{self._members.me} is not the primary any more")
+        if request.unanswered_at is not None and self._second_tries.is_too_late(
+            request
+        ):
+            return Unanswered(MAYBE_EXECUTED)
         if request.conditional:
             if may_ask and self._depends_on_members(request):
                 self._finished_writes.check_asked(request)
@@ -99,14 +97,8 @@ class PrimaryChecks:
         answers, and then passes the write on to this node without the id.  The retry
         would get 0, so its client would hold the lock without knowing it.
         """
-        if request.unanswered_at is None:
-            return None
-        forgotten_at = max(
-            self._began_at,
-            self._members.last_restart,
-            self._runtime.now() - FORWARDED_S + TRANSIT_S,
-        )
-        is_known = forgotten_at <= request.unanswered_at - TRANSIT_S
+        sent_at = request.unanswered_at
+        is_known = sent_at is None or self._second_tries.remembers(sent_at)
         return None if is_known else Unanswered(MAYBE_EXECUTED)
 
     def _check_conditions(self, request: KeyRequest) -> ConditionFailed | None:

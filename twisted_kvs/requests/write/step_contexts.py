@@ -11,16 +11,19 @@ from collections.abc import Callable
 from functools import partial
 
 from attrs import define
+from msgspec.structs import replace
 
 from twisted_kvs.commands.node_state.step_context import (
     NodeParts,
     PopRules,
+    StateReader,
     StepContext,
     WriteRules,
 )
 from twisted_kvs.core.messages.options import WHOLE_CLUSTER
 from twisted_kvs.core.replica.records.executed import is_forwarding_id
 from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.versions import Antichain
 from twisted_kvs.eviction.evictor import Evictor
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.execution.long_steps import LongSteps
@@ -60,11 +63,17 @@ class StepContexts:
         may_pop = self._primary_order.is_primary
         placement, has_steps = request.options.placement, bool(request.options.steps)
         has_room = may_pop or self._primary_order.of(placement.site).is_primary
+        state, editor = self._applied, self._replica.editor
+        if batch.first_us is not None:
+            if request.conditional:
+                state = _dating_after_reads(state, batch)
+            else:
+                editor = editor.dated(batch.first_us)
         return StepContext(
             node=self._parts,
-            state=self._applied,
+            state=state,
             writes=WriteRules(
-                editor=self._replica.editor,
+                editor=editor,
                 may_renew=partial(self._deletes.may_renew, request),
                 skips_tombstone=partial(self._deletes.skips_tombstone, request),
                 admit=self._long_steps.check_unlocked
@@ -93,3 +102,23 @@ class StepContexts:
             check_script=self._slow_scripts.checker(request),
             list_reads=rules.begin_reads(request.payload.vector),
         )
+
+
+def _dating_after_reads(state: StateReader, batch: OpenBatch) -> StateReader:
+    """
+    Return a state that dates a second try after each version that it reads.
+
+    Say that ``APPEND k a`` is repeated after another client's ``APPEND k b``.  Its
+    value has both letters, and must not lose against the first try, which lacks ``b``.
+    """
+
+    def read(siblings_of: Callable[[str], Antichain], key: str) -> Antichain:
+        siblings = siblings_of(key)
+        batch.first_us = max([batch.first_us or 0, *[one.ts + 1 for one in siblings]])
+        return siblings
+
+    return replace(
+        state,
+        siblings=partial(read, state.siblings),
+        outline=partial(read, state.outline),
+    )

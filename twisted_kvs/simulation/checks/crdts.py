@@ -244,6 +244,7 @@ class CrdtChecks:
             may_renew and write.ts in old_ts
         ) or write.dot in self._oracle.evictions
         is_raised = is_plain(write) and write.ts - 1 in old_ts
+        is_old |= applied.batch.first_us is not None and write.ts <= applied.ts
         assert is_old or is_raised or write.ts == applied.ts, (
             f"{write} was made at {applied.ts}"
         )

@@ -16,12 +16,12 @@ from itertools import combinations
 
 from twisted_kvs.core.causality import Dot
 from twisted_kvs.core.versions import Version
-from twisted_kvs.simulation.model.oracle import Oracle, after, covered
+from twisted_kvs.simulation.model.oracle import Oracle, Write, after, covered
 
 from .sessions import OpenRequest
 
 
-def is_restored_loser(oracle: Oracle, version: Version) -> bool:
+def is_restored_loser(oracle: Oracle, version: Version | Write) -> bool:
     """
     Return whether a version was restored as a losing sibling.  Such a version is dated
     1 µs before a concurrent write of the same actor.

@@ -27,6 +27,7 @@ from twisted_kvs.simulation.excuses.promises import SETTLED_S, STALE
 from twisted_kvs.simulation.world.cluster import Process
 
 from .facts import Facts
+from .second_tries import SecondTryChecks
 
 FORGET_SLACK_S = 1.0
 """A node may forget a request's id this much too early: two rounds of gossip."""
@@ -48,6 +49,7 @@ class IdempotencyChecks:
         """
         self._cluster, self._timeline = facts.cluster, facts.timeline
         self._events, self._verdicts = facts.events, facts.verdicts
+        self.second_tries = SecondTryChecks(facts)
         self._ids: dict[bytes, str] = {}
         """The id of each value's request; empty if the client gave none."""
         self._retried_without_id: set[bytes] = set()
@@ -66,6 +68,7 @@ class IdempotencyChecks:
 
     def sent(self, writes: tuple[Write, ...], request_id: str) -> None:
         """Record that a client sends or retries a request."""
+        self.second_tries.sent(request_id)
         for write in writes:
             if write.value is None:
                 continue

@@ -75,9 +75,16 @@ class LongBatch:
         for version in self.snapshot.siblings(key, as_outline=True):
             self._follow(version.upto)
 
-    def begin(self, count: int, *, ts: int, staged: bool) -> None:
-        """Fix the number of the writes, and their timestamp."""
+    def begin(
+        self, count: int, *, ts: int, staged: bool, first_us: int | None = None
+    ) -> None:
+        """
+        Fix the number of the writes, and their timestamp.
+
+        :param first_us: for a second try: the time to which it is dated back.
+        """
         self.ts, self.last = ts, (self._writer.actor, self._writer.counter + count)
+        self._version_ts = ts if first_us is None else min(first_us, ts)
         if count > 1:
             # The writes of a batch come after each other, too.
             self._past = including(self._past, self.last)
@@ -109,7 +116,7 @@ class LongBatch:
             siblings,
             editor=None if key in edited else self._editor,
             ts=self.ts,
-            version_ts=renewed.get(key, self.ts),
+            version_ts=renewed.get(key, self._version_ts),
             past=past,
         )
         wall_us = self.ts - self._editor.clock_ahead_us

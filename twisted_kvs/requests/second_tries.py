@@ -1,0 +1,168 @@
+"""
+Keeps a node's second try of a write from winning against what has replaced the first.
+
+A proxy forwards a PUT, and all messages of the replica are lost for a second::
+
+    0.00 s    replica A    k = first     the first try; its answer is lost
+    0.10 s    replica A    k = second    by a client that has read ``first``
+    0.40 s    replica B    k = first     the second try
+
+B has heard of neither write, so the id of the request does not help.  The second try is
+concurrent with ``second``.  With the timestamp 0.40 it would win everywhere, for good.
+
+So a second try gets the time at which the first was sent.  The forwarder's own clock is
+not enough for that: if A's clock is an hour behind, ``second`` still loses.  So the
+forwarder takes the earliest of all members' clocks (``runtime/wall_clock.py``).
+Every write that has seen the first try is later by the clock of its own node, however
+wrong that clock is.
+
+A write also replaces the versions that its node has, whatever their timestamps.  If the
+node has ``second``, it usually has the first try, too, and knows the id.  But it may
+have ``second`` without its past, or may have lost the ids in a restart.  The second try
+then spares such a version: both stay as siblings, and the timestamps decide.
+
+A new primary also spares what it has written since the first try.  If a second try with
+its early timestamp replaced such a write, any older one of the old primary would win.
+
+``RoutingPolicy`` calls ``mark`` after each try without an answer.  ``Forwarder`` calls
+``replaced``, and ``BatchWriter`` calls ``dating``.  ``commands/sequences/pushes.py``
+does the same for the elements of lists and streams.
+
+The cases are in ``tests/protocol/test_second_tries.py``.
+
+Rule: R22, repeated requests.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+from attrs import define
+from msgspec.structs import replace
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.protocol import CommonProtocol
+from twisted_kvs.core.causality import Dot, Name, VersionVector, covers, join, leq
+from twisted_kvs.core.messages.options import Repeat
+from twisted_kvs.core.replica.records.dating import Dating, pasts_without
+from twisted_kvs.core.replica.records.executed import FORWARDED_S
+from twisted_kvs.core.replica.records.writers import Writers
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.versions import Version
+from twisted_kvs.runtime.environment import Runtime
+
+from .request import KeyRequest
+
+TRANSIT_S = 0.5
+"""The time allowed for a forwarded request to be in transit, when a replica judges
+whether it would still remember an earlier try."""
+_PROTOCOL = 12
+"""The first protocol version whose nodes know ``Attempt.repeat``."""
+
+
+@define(eq=False, repr=False, slots=False)
+class SecondTries:
+    """Gives a repeated write the place in history that its first try has."""
+
+    _runtime: Runtime
+    _members: Members
+    _protocol: CommonProtocol
+    _replica: Replica
+
+    def __attrs_post_init__(self) -> None:
+        self._began_at = self._runtime.now()
+
+    def mark(self, request: KeyRequest, silent: Name, sent_at: float) -> KeyRequest:
+        """
+        Return a request for its next try, after a replica has not answered.
+
+        :param sent_at: when the try without an answer was sent.
+        """
+        if request.operation.reads or self._protocol.version < _PROTOCOL:
+            return request
+        if (last := request.options.attempt.repeat) is not None:
+            return request.with_attempt(repeat=Repeat(last.first_us, last.count + 1))
+        if request.options.steps and request.unanswered_at is None:
+            request = replace(request, unanswered_at=sent_at)
+        peers = self._members.peers & {*self._members.alive(), silent}
+        first_us = self._runtime.wall_clock.earliest_us(peers, sent_at)
+        # Less a microsecond, so that no tie with a later write is possible.
+        return request.with_attempt(repeat=Repeat(max(first_us - 1, 0), 1))
+
+    def remembers(self, sent_at: float) -> bool:
+        """
+        Return whether this node would know the id of a try that was sent at that time,
+        if it had the try's writes.  Ids expire, and are lost when any node restarts.
+        """
+        forgotten_at = max(
+            self._began_at,
+            self._members.last_restart,
+            self._runtime.now() - FORWARDED_S + TRANSIT_S,
+        )
+        return forgotten_at <= sent_at - TRANSIT_S
+
+    def is_too_late(self, request: KeyRequest) -> bool:
+        """
+        Return whether a second try would have to spare a version that it cannot: every
+        write comes after the floor.
+        """
+        replica, repeat = self._replica, request.options.attempt.repeat
+        if repeat is None or self.remembers(self._first_sent_at(request)):
+            return False
+        return any(
+            version.ts > repeat.first_us
+            and covers(replica.applied_floor, version.dot)
+            and not covers(request.payload.vector, version.dot)
+            for key in request.keys
+            for version in replica.antichains.outline(key)
+        )
+
+    def replaced(self, request: KeyRequest) -> VersionVector:
+        """Return the versions here that a forwarded write is to replace."""
+        replica = self._replica
+        if request.options.attempt.repeat is None:
+            return replica.has(request.keys)
+        spared = self._spared(request, request.keys)
+        versions = replica.antichains.durable_versions(request.keys)
+        return join(replica.durable.floor, *pasts_without(versions, spared))
+
+    def dating(self, request: KeyRequest, first_us: int, keys: Iterable[str]) -> Dating:
+        """
+        Return the place in history for the versions of a second try.
+
+        :param keys: the keys that get a value which is not derived from their own.
+        """
+        # A conditional request has seen the versions here, and must replace them.
+        spared = () if request.conditional else self._spared(request, keys)
+        writers = Writers(self._replica.name, self._runtime.rng) if spared else None
+        return Dating(first_us, spared, writers)
+
+    def _spared(self, request: KeyRequest, keys: Iterable[str]) -> Collection[Dot]:
+        """Return the versions of these keys that may be later than the first try."""
+        replica, repeat = self._replica, request.options.attempt.repeat
+        assert repeat is not None
+        # The forwarder knows the id if the first try has reached it meanwhile.
+        is_unknown = replica.executed.find(request.options.id) is None
+        lacks_first = is_unknown and self.remembers(self._first_sent_at(request))
+        seen = join(request.payload.vector, request.upto, replica.applied_floor)
+        return [
+            version.dot
+            for key in keys
+            for version in replica.antichains.outline(key)
+            if version.ts > repeat.first_us and not covers(seen, version.dot)
+            if not (lacks_first and leq(version.past, replica.applied_vv))
+            or self._is_later(version, request)
+        ]
+
+    def _is_later(self, version: Version, request: KeyRequest) -> bool:
+        """Whether this node has made a version after the first try was sent."""
+        runtime, sent_at = self._runtime, request.unanswered_at
+        if sent_at is None or version.origin != runtime.me:
+            return False
+        return version.ts > runtime.wall_clock.earliest_us((), sent_at)
+
+    def _first_sent_at(self, request: KeyRequest) -> float:
+        """Return when the first try was sent, at the earliest."""
+        if request.unanswered_at is None:
+            return self._runtime.now() - self._runtime.settings.request_s
+        return request.unanswered_at
