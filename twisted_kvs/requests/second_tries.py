@@ -24,9 +24,9 @@ then spares such a version: both stay as siblings, and the timestamps decide.
 A new primary also spares what it has written since the first try.  If a second try with
 its early timestamp replaced such a write, any older one of the old primary would win.
 
-``RoutingPolicy`` calls ``mark`` after each try without an answer.  ``Forwarder`` calls
-``replaced``, and ``BatchWriter`` calls ``dating``.  ``commands/sequences/pushes.py``
-does the same for the elements of lists and streams.
+``RoutingPolicy`` calls ``with_id`` before the first try, and ``mark`` after each one
+without an answer.  ``Forwarder`` calls ``replaced``, and ``BatchWriter`` ``dating``.
+``core/crdt/sequences/pushes.py`` keeps one copy of a push that has run twice.
 
 The cases are in ``tests/protocol/test_second_tries.py``.
 
@@ -44,8 +44,13 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.core.causality import Dot, Name, VersionVector, covers, join, leq
 from twisted_kvs.core.messages.options import Repeat
+from twisted_kvs.core.messages.requests import Operation
 from twisted_kvs.core.replica.records.dating import Dating, pasts_without
-from twisted_kvs.core.replica.records.executed import FORWARDED_S
+from twisted_kvs.core.replica.records.executed import (
+    FORWARDED_S,
+    forwarding_id,
+    split_forwarding_id,
+)
 from twisted_kvs.core.replica.records.writers import Writers
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Version
@@ -57,7 +62,10 @@ TRANSIT_S = 0.5
 """The time allowed for a forwarded request to be in transit, when a replica judges
 whether it would still remember an earlier try."""
 _PROTOCOL = 12
-"""The first protocol version whose nodes know ``Attempt.repeat``."""
+"""The first protocol version whose nodes know ``repeat`` and ``unfinished``."""
+_UNFINISHED_MAX = 64
+"""Limit for ``Attempt.unfinished``.  With more requests under way, lists only keep the
+records of pushes for longer."""
 
 
 @define(eq=False, repr=False, slots=False)
@@ -71,6 +79,38 @@ class SecondTries:
 
     def __attrs_post_init__(self) -> None:
         self._began_at = self._runtime.now()
+        self._id_count = 0
+        self._unfinished: set[int] = set()
+        """The numbers of the requests with steps that this node may still repeat."""
+
+    def new_id(self) -> str:
+        """Return a request id that no other request in the cluster has."""
+        self._id_count += 1
+        return forwarding_id(self._runtime.boot_id, self._id_count)
+
+    def with_id(self, request: KeyRequest) -> KeyRequest:
+        """
+        Return the request with an id by which replicas recognize a retry: its own, or a
+        new one.  Call ``finished`` after its last try.
+        """
+        options = request.options
+        if options.id:
+            if options.attempt.unfinished:
+                self._unfinished.add(split_forwarding_id(options.id)[1])
+            return request
+        request_id = self.new_id()
+        may_push = request.operation is Operation.STEPS and request.waits
+        if not may_push or self._protocol.version < _PROTOCOL:
+            return request.with_options(id=request_id)
+        self._unfinished.add(self._id_count)
+        unfinished = tuple(sorted(self._unfinished)[:_UNFINISHED_MAX])
+        attempt = replace(options.attempt, unfinished=unfinished)
+        return request.with_options(id=request_id, attempt=attempt)
+
+    def finished(self, request: KeyRequest) -> None:
+        """Note that a request gets no further try."""
+        if request.options.attempt.unfinished:
+            self._unfinished.discard(split_forwarding_id(request.options.id)[1])
 
     def mark(self, request: KeyRequest, silent: Name, sent_at: float) -> KeyRequest:
         """

@@ -262,6 +262,7 @@ QUEUES = Mode(
         *_absences("stay_away_at_work", weight=3),
         form("trim_after_heal", NODE, DRAW, needs="partition", weight=10),
         form("trim_in_partition", NODE, DRAW, needs="partition", weight=6),
+        form("crash_before_answer", NODE, DRAW, needs="one-way-cut crash", weight=8),
         form("work_stream_apart", NODE, DRAW, needs="partition", weight=12),
     ),
     causes=(

@@ -1,10 +1,12 @@
-"""Ways to break the rule for a node's second try of a write, R22."""
+"""Ways to break the rules for a node's second try of a write, R22 and R42."""
 
 from __future__ import annotations
 
 from tests.simulation.mutations.mutation import History, Mutation
 
 _TESTS = "tests.protocol.test_second_tries."
+_PUSHES = "tests.protocol.test_pushes.RepeatedPushTests."
+_CRASH = "advance milliseconds=2000; crash_before_answer node=n1 draw=1"
 _SPARES = "if not (lacks_first and leq(version.past, replica.applied_vv))"
 
 
@@ -83,5 +85,61 @@ MUTATIONS = (
         "if self._dated_us is None:",
         "if True:",
         _TESTS + "RedisTests.test_field",
+    ),
+    Mutation(
+        "R42",
+        "a merge keeps both copies of a repeated push",
+        "dropped += [(writer, place) for place in places]",
+        "pass",
+        History(_CRASH, k=3, modes=("queues",)),
+    ),
+    Mutation(
+        "R42",
+        "a repeated push survives the removal of its first copy",
+        "elements.lacking(marks.get(mark, []))",
+        "elements.lacking([])",
+        _PUSHES + "test_popped_at_the_old_primary",
+    ),
+    Mutation(
+        "R42",
+        "a merge keeps the first copy of a repeated push",
+        "for record in reversed(tries):",
+        "for record in tries:",
+        _PUSHES + "test_stream_keeps_the_id_that_the_client_got",
+    ),
+    Mutation(
+        "R42",
+        "a repeated push of other elements counts as a copy",
+        "mark = self.first_step + step, checksum",
+        "mark = self.first_step + step, 0",
+        _PUSHES + "test_a_second_run_that_moves_another_job_loses_neither",
+    ),
+    Mutation(
+        "R42",
+        "the record of a push is dropped before a repeated push is ruled out",
+        "number < unfinished[-1] and number not in unfinished",
+        "number < unfinished[-1]",
+        _PUSHES + "test_a_later_request_of_the_same_node",
+    ),
+    Mutation(
+        "R42",
+        "the record of a repeated push is dropped when its request ends",
+        "return is_over and not record.earlier_tries",
+        "return is_over",
+        _PUSHES + "test_pushes_before_the_first_try_returns",
+    ),
+    Mutation(
+        "R42",
+        "a repeated push runs beside its first copy",
+        "if is_twin and mark in _places(one):",
+        "if False:",
+        _PUSHES + "test_first_try_that_has_arrived_without_its_id",
+    ),
+    Mutation(
+        "R42",
+        "a record is swept while a repeated push may still come",
+        "self._forgettable.passed_us - _REPEATS_US",
+        "self._forgettable.passed_us",
+        _PUSHES + "test_first_try_that_has_arrived_without_its_id",
     ),
 )

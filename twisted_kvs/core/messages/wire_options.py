@@ -74,6 +74,7 @@ class WireOptions(
     asks_usage: UsageQuestion | None = None
     early: WireVector | None = None
     repeat: Repeat | None = None
+    unfinished: tuple[int, ...] = ()
 
 
 NO_WIRE_OPTIONS = WireOptions()
@@ -105,6 +106,7 @@ def to_wire(options: RequestOptions) -> WireOptions:
         skipped=attempt.skipped,
         repeats_after_s=attempt.repeats_after_s,
         repeat=attempt.repeat,
+        unfinished=attempt.unfinished,
         fetch_s=attempt.fetch_s,
         patient=attempt.patient,
         is_owner=link.is_owner,
@@ -144,6 +146,7 @@ def from_wire(wire: WireOptions) -> RequestOptions:
             skipped=wire.skipped,
             repeats_after_s=wire.repeats_after_s,
             repeat=wire.repeat,
+            unfinished=wire.unfinished,
             fetch_s=wire.fetch_s,
             patient=wire.patient,
         ),

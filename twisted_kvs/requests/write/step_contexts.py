@@ -20,8 +20,12 @@ from twisted_kvs.commands.node_state.step_context import (
     StepContext,
     WriteRules,
 )
+from twisted_kvs.core.crdt.sequences.pushes import RequestPushes
 from twisted_kvs.core.messages.options import WHOLE_CLUSTER
-from twisted_kvs.core.replica.records.executed import is_forwarding_id
+from twisted_kvs.core.replica.records.executed import (
+    is_forwarding_id,
+    split_forwarding_id,
+)
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Antichain
 from twisted_kvs.eviction.evictor import Evictor
@@ -88,6 +92,7 @@ class StepContexts:
                 is_owner=request.options.link.is_owner,
                 for_mirror=request.options.link.for_mirror,
                 has_quota=request.options.link.quota is not None,
+                pushes=_pushes_of(request),
             ),
             pops=PopRules(
                 may_pop=may_pop,
@@ -102,6 +107,21 @@ class StepContexts:
             check_script=self._slow_scripts.checker(request),
             list_reads=rules.begin_reads(request.payload.vector),
         )
+
+
+def _pushes_of(request: KeyRequest) -> RequestPushes | None:
+    """Return what records a request's pushes; None if it cannot run at two nodes."""
+    attempt = request.options.attempt
+    if not (attempt.unfinished and (request.is_forwarded or attempt.repeat)):
+        return None
+    process, number, first_step = split_forwarding_id(request.options.id)
+    return RequestPushes(
+        process=process,
+        number=number,
+        earlier_tries=attempt.repeat.count if attempt.repeat else 0,
+        first_step=first_step,
+        unfinished=attempt.unfinished,
+    )
 
 
 def _dating_after_reads(state: StateReader, batch: OpenBatch) -> StateReader:

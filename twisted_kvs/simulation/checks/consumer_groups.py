@@ -1,14 +1,14 @@
 """
 Checks that a consumer group delivers each entry of a stream once, and loses none.
 
-* The stream has each entry whose ``XADD`` succeeded, under an id of its own.
+* The stream has each entry whose ``XADD`` succeeded, once, under an id of its own.
 * Each entry is delivered, and stays pending until a consumer acknowledges it.
 * ``XREADGROUP`` delivers no entry twice, unless a fault excuses that.
 
 ``docs/reference/streams.md`` makes these promises.  The checker judges the recorded
-calls of clients.  It identifies an entry by its id, since a repeated ``XADD`` may add
-a job twice.  The last calls of a stream read its undelivered entries, list its pending
-entries and all its entries, and remove the stream or its consumer group.
+calls of clients.  It identifies an entry by its id.  The last calls of a stream read
+its undelivered entries, list its pending entries and all its entries, and remove the
+stream or its consumer group.
 
 Rule: R50, consumer groups.
 """
@@ -42,6 +42,7 @@ class ConsumerGroupChecks(QueueChecks):
         ):
             return
         self._check_ids(listing)
+        self._check_one_entry(listing)
         if not removals:
             self._check_deliveries(ids_in(listing), set(ids_in(pending)))
 
@@ -66,6 +67,16 @@ class ConsumerGroupChecks(QueueChecks):
             self._demand_of_entry("none skipped", stored[entry], entry, "is lost")
             is_unique = max(added[entry], stored[entry]) == 1
             self._demand_of_entry("ids", is_unique, entry, "is the id of two entries")
+
+    def _check_one_entry(self, listing: QueueCall) -> None:
+        """Check that no ``XADD`` has added two entries; contents are unique."""
+        is_old = listing.key in self._log.unrecorded_streams
+        entries = listing.reply if isinstance(listing.reply, list) else []
+        contents = Counter(fields[-1] for _, fields in entries)
+        for push in self._calls_with(Act.PUSH):
+            excuse = self._excuse_for_repeat(push) if is_old else None
+            is_once = contents[push.commands[0][-1]] < 2
+            self._demand("groups, one copy", is_once, excuse, push, listing)
 
     def _check_deliveries(self, entries: list[str], pending: set[str]) -> None:
         no_group = self._log.early_answers.loss(self._calls[-1].key, "CREATE")

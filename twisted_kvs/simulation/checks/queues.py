@@ -18,6 +18,7 @@ R57, steps.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import combinations, pairwise
 
@@ -100,6 +101,7 @@ class QueueChecks:
         :raises Violation: for the first promise that was broken without an excuse.
         """
         self._check_none_lost()
+        self._check_one_copy()
         self._check_once()
         self._check_put_back()
         self._check_listed_order()
@@ -184,6 +186,18 @@ class QueueChecks:
             for call in self._calls
         )
 
+    def _check_one_copy(self) -> None:
+        """Check that no reply has an element twice, unless a pop of it was undone."""
+        log = self._log
+        for call in self._calls_with(Act.READ, Act.POP, Act.TAKE):
+            for number, copies in Counter(call.jobs).items():
+                if call.key != MOVED and number not in log.put_back:
+                    push = self._pushes[number]
+                    is_old = number in log.unrecorded
+                    excuse = self._excuse_for_repeat(push) if is_old else None
+                    lines = f"element {number} is in its list twice", push, call
+                    self._demand("one copy", copies == 1, excuse, *lines)
+
     def _check_once(self) -> None:
         """Check that no element was popped twice, or although its push was refused."""
         for number, pops in self._pops.items():
@@ -200,7 +214,7 @@ class QueueChecks:
     def _faults_of(self, number: int) -> Iterator[Cause | None]:
         find, pops = self._faults.find, self._pops.get(number, [])
         yield self._log.why_lost(number)
-        if self._log.pushed[number] > 1:
+        if self._log.pushed[number] > 1 and number in self._log.unrecorded:
             yield self._excuse_for_repeat(self._pushes[number])
         primaries = self._log.primaries.get(number, [])
         nodes = {*primaries, *[pop.node for pop in pops[:1]]}

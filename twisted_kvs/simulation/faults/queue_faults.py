@@ -68,6 +68,30 @@ class QueueFaults:
         self._injector.restore(node)
 
     @operation
+    def crash_before_answer(self, node: int, draw: int) -> None:
+        """
+        The primary runs the pushes of another node's clients, and is killed before any
+        node has heard of that.  When it has returned, a client reads the list.
+        """
+        testbed, injector, rng = self._testbed, self._injector, Random(draw)
+        primary, size = testbed.primary(), len(testbed.names)
+        node = primary + 1 + node % max(size - 1, 1)
+        key = self._streams.new_stream(rng)
+        self._streams.connect(node, self._streams.produce(rng, key, creates=True))
+        self._clients.produce_twice(node, draw, pause_s=0.1)
+        self._cluster.advance(0.05)
+        for offset in range(1, size):
+            injector.cut_one_way(primary, primary + offset)
+        self._streams.connect(node, self._streams.produce(rng, key))
+        self._cluster.advance(0.7)
+        injector.kill(primary)
+        injector.heal()
+        self._cluster.advance(SETTLED_S)
+        injector.start(primary)
+        self._cluster.advance(SETTLED_S)
+        self._clients.produce_twice(node, draw, pause_s=0)
+
+    @operation
     def work_stream_apart(self, node: int, draw: int) -> None:
         """Both sides of a partition use a stream, which may have an earlier backlog."""
         rng, streams = Random(draw), self._streams

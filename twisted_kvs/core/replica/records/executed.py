@@ -66,6 +66,19 @@ def forwarding_id(boot_id: int, number: int) -> str:
     return f" {boot_id:x}.{number}"
 
 
+def split_forwarding_id(request_id: str) -> tuple[int, int, int]:
+    """
+    Return the boot id and the number in the id of a forwarding node, and the index of
+    the first step, which is 0 unless the request is a follow-up.
+
+    >>> split_forwarding_id(forwarding_id(255, 7) + "+2+0")
+    (255, 7, 2)
+    """
+    name, index = f"{request_id}+0".split("+")[:2]
+    boot_id, number = name.split(".")
+    return int(boot_id, 16), int(number), int(index)
+
+
 def is_forwarding_id(request_id: str) -> bool:
     """
     Return whether an idempotency id was made by a forwarding node, not by a client.
