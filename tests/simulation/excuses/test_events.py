@@ -209,7 +209,7 @@ class AfterLostDiskTests(ExcuseCase):
 
 
 class RepeatTests(ExcuseCase):
-    """Only a start of the second replica or of its source excuses a repeated write."""
+    """No restart excuses a second execution of a write with the id of a client."""
 
     def setUp(self) -> None:
         """Write with an id, and let all replicas hear of it."""
@@ -221,11 +221,10 @@ class RepeatTests(ExcuseCase):
         self.cluster.advance(1)
 
     def test_the_replica_that_has_restarted(self) -> None:
-        """A restarted replica may execute a repeated request again."""
-        self.clients.repeat(1, 2)
-        self.cluster.advance(1)
-        counts = self.simulation.testbed.verdicts.counts
-        self.assertEqual(counts["repeats", Event.REPEATED_REQUEST], 1)
+        """The checker reports a replica that loses a client's id in a restart."""
+        self.patch(ExecutedRequests, "find", lambda *_: None)
+        with self.caught("repeats", "had heard of"):
+            self.clients.repeat(1, 2)
 
     def test_another_replica(self) -> None:
         """

@@ -87,6 +87,13 @@ MUTATIONS = (
         _TESTS + "RedisTests.test_field",
     ),
     Mutation(
+        "R22",
+        "the id of a client is not stored",
+        "requests=self.executed.to_store(),",
+        "requests=None,",
+        "tests.protocol.test_stored_ids.StoredIdTests.test_restarts",
+    ),
+    Mutation(
         "R42",
         "a merge keeps both copies of a repeated push",
         "dropped += [(writer, place) for place in places]",

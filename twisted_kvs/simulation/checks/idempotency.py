@@ -1,8 +1,9 @@
 """
 Checks idempotency: no node executes a request that it knows was executed.
 
-The ids of executed requests are kept only in memory.  So a node must know an execution
-only if it got the request's versions before any node restarted with them on its disk.
+The ids of clients are stored.  Those of forwarding nodes are kept only in memory, so a
+node must know one only if it got the request's versions before any node restarted with
+them on its disk.
 
 All values that clients send are unique, so a value that was written twice belongs to a
 repeated request.
@@ -166,6 +167,10 @@ class IdempotencyChecks:
         # with the write on disk, and so lacks the id.
         starts = (vv_history[0] for vv_history in self._vv_history.values())
         is_from_disk = any(at <= got_at and covers(vv, first.dot) for at, vv in starts)
+        if request_id:
+            # A split makes new stores, and a start goes by the wall clock.
+            wrong_clock = self._timeline.find((Cause.WRONG_CLOCK,), since=first.at)
+            is_from_disk &= bool(self._cluster.groups or wrong_clock)
         return got_at < math.inf and not is_from_disk
 
     def not_executed_again(self, process: Process, request_id: str) -> None:

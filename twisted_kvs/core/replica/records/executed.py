@@ -4,7 +4,8 @@ Deduplication of retries: remembers executed write requests by their id.
 A retry may reach another replica than the first try did, as after a failover.  If that
 replica executed it again, it could undo a later write.  So a node learns of a request
 by executing it, or together with its writes, which a peer pushes or the node pulls.  It
-forgets all requests when its process ends.
+stores a request with a client's id in the same commit as its writes.  It forgets the
+ids of forwarding nodes when its process ends.
 
 A node also indexes a request by the dot (the id) of its first write, unless it has only
 forwarded the request.  Invariant: the node has the versions of each request in this
@@ -16,10 +17,14 @@ Rules: R6, knowledge, applied and durable; R15, roles; R22, repeated requests.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+
+import msgspec
 
 from twisted_kvs.core.causality import EMPTY, Actor, VersionVector, covers, join
 from twisted_kvs.core.messages.requests import Executed
+from twisted_kvs.core.replica.state import StoredRequests
 from twisted_kvs.core.versions import Version
 
 CLIENTS_S = 120.0
@@ -30,6 +35,8 @@ retries after a failover, which takes more than three seconds."""
 REQUESTS_MAX = 100_000
 """Limit for remembered requests, separately for ids of clients and of forwarding nodes;
 the oldest are forgotten."""
+_CLOCK_SLACK_S = 1.0
+"""Stored records stay this much longer: the wall clock and the monotonic one drift."""
 SENT_MAX = 10_000
 """Limit for the records of executed requests that one delta carries, counted in writes;
 1 to 2 MB.  The newest requests are sent."""
@@ -92,11 +99,18 @@ def is_follow_up(request_id: str) -> bool:
     return "+" in request_id and is_forwarding_id(request_id)
 
 
+_decode_requests = msgspec.msgpack.Decoder(list[Executed]).decode
+
+
 class ExecutedRequests:
     """The recently executed requests that one node knows, by id and by first dot."""
 
-    def __init__(self) -> None:
-        self._now = 0.0
+    def __init__(self, on_change: Callable[[], None] = lambda: None) -> None:
+        """:param on_change: called when ``to_store`` has something for a commit."""
+        self._on_change = on_change
+        self._now, self._wall_us = 0.0, 0
+        self._unstored: list[Executed] | None = None
+        """The records for the next commit; None if it changes no stored ones."""
         self._by_id: dict[str, Executed] = {}
         self._indexed: dict[Actor, dict[int, Executed]] = {}
         """The indexed requests by actor and first counter, in ascending order."""
@@ -149,6 +163,43 @@ class ExecutedRequests:
                 known = request
                 self._schedule_removal(request)
             self._indexed.setdefault(actor, {})[counter] = known
+            if known.digest:
+                self._store([known])
+
+    def _store(self, requests: list[Executed]) -> None:
+        if self._unstored is None:
+            self._unstored = []
+        self._unstored += requests
+        self._on_change()
+
+    def to_store(self) -> StoredRequests | None:
+        """Return what the commit that is being closed stores; None for most commits."""
+        requests, self._unstored = self._unstored, None
+        if requests is None:
+            return None
+        kept_from_us = None
+        if queue := self._deadlines[False]:
+            age_s = CLIENTS_S - (queue[0][0] - self._now) + _CLOCK_SLACK_S
+            kept_from_us = max(self._wall_us - int(age_s * 1e6), 0)
+        packed = msgspec.msgpack.encode(requests) if requests else b""
+        return StoredRequests(packed, self._wall_us, kept_from_us)
+
+    def restore(
+        self,
+        stored: Iterable[StoredRequests],
+        vv: VersionVector,
+        *,
+        now: float,
+        wall_us: int,
+    ) -> None:
+        """At a start, remember the stored requests for the rest of their time."""
+        on_change, self._on_change = self._on_change, lambda: None
+        for one in stored:
+            self._now = now - max(wall_us - one.wall_us, 0) / 1e6
+            with suppress(msgspec.DecodeError):
+                self.add_known(_decode_requests(one.packed), vv)
+        self._on_change, self._unstored = on_change, None
+        self.forget(now, wall_us)
 
     def _schedule_removal(self, request: Executed) -> None:
         is_forwarded = is_forwarding_id(request.id)
@@ -215,6 +266,8 @@ class ExecutedRequests:
         Without the versions of a request, the node cannot return a causal payload that
         covers them.
         """
+        if self._unstored:
+            self._unstored = [one for one in self._unstored if covers(vv, one.first)]
         for queue in self._deadlines:
             for _ in range(len(queue)):
                 deadline, request = queue.popleft()
@@ -224,16 +277,23 @@ class ExecutedRequests:
                 else:
                     self._drop(request)
 
-    def forget(self, now: float) -> None:
+    def forget(self, now: float, wall_us: int = 0) -> bool:
         """
         Forget the executed requests that are too old, or too many.
 
         :param now: monotonic seconds; new requests are kept from now on.
+        :param wall_us: the wall clock, by which stored records age.
+        :returns: whether a commit is needed, to delete the last stored records.
         """
-        self._now = now
+        self._now, self._wall_us = now, wall_us
+        had_clients = bool(self._deadlines[False])
         for queue in self._deadlines:
             while queue and (queue[0][0] <= now or len(queue) > REQUESTS_MAX):
                 self._drop(queue.popleft()[1])
+        # Until then, each commit with a new record has deleted the old ones.
+        if is_last := had_clients and not self._deadlines[False]:
+            self._store([])
+        return is_last
 
     def _drop(self, request: Executed) -> None:
         if self._by_id.get(request.id) is request:
