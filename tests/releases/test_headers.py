@@ -26,7 +26,7 @@ sys.stdout.buffer.write(msgspec.msgpack.encode(header))
 class HeaderTests(ClusterCase):
     """The released program runs in a process of its own, from its wheel."""
 
-    def test_released_program_keeps_all_of_a_header(self) -> None:
+    def test_released_program_keeps_all_that_it_knows_of_a_header(self) -> None:
         self.start(2, 2)
         header = self.node(0).replication.messenger.header()
         hindered = msgspec.structs.replace(header, hindrance=Hindrance.DISK_FULL)
@@ -37,4 +37,6 @@ class HeaderTests(ClusterCase):
             stdout=subprocess.PIPE,
             check=True,
         )
-        self.assertEqual(msgspec.msgpack.decode(ran.stdout, type=Header), hindered)
+        # A node does without the uptime of a peer that sends none.
+        known = msgspec.structs.replace(hindered, uptime_ms=0)
+        self.assertEqual(msgspec.msgpack.decode(ran.stdout, type=Header), known)

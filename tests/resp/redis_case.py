@@ -38,7 +38,7 @@ class RedisCase(ClusterCase):
         """Return the port of a node; open it the first time."""
         node = self.node(at)
         if node not in self.ports:
-            state = PortState(node.settings, node.runtime.clock)
+            state = PortState(node.settings, node.runtime.clock, node.runtime.freezes)
             self.ports[node] = RedisPort(node, state=state, **self.options)
         return self.ports[node]
 

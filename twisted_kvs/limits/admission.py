@@ -23,6 +23,7 @@ from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.settings import MIB, Settings
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.metrics import Metric, RequestMetrics, gauge, metrics_of
+from twisted_kvs.runtime.freezes import Freezes
 
 from .connection_limit import ConnectionLimit, CountedConnection
 from .refused_commands import RefusedCommands
@@ -165,8 +166,11 @@ class PortState:
     The port and the operations behind it share it, so it is created before both.
     """
 
-    def __init__(self, settings: Settings, clock: IReactorTime) -> None:
-        self.settings = settings
+    def __init__(
+        self, settings: Settings, clock: IReactorTime, freezes: Freezes | None = None
+    ) -> None:
+        """:param freezes: those of the node, if it has peers that could show any."""
+        self.settings, self.freezes = settings, freezes or Freezes(clock.seconds)
         self.turn = LoadShedder(clock)
         self.header_bytes = BoundedCounter(
             HEAD_BYTES_MAX, "bytes for incomplete request headers"

@@ -20,6 +20,7 @@ from twisted_kvs.core.keys.rules import KeyRules
 from twisted_kvs.core.settings import Settings
 
 from .clock import Stalls
+from .freezes import Freezes
 from .slices import Slices
 from .turn_budget import TurnBudget
 from .wall_clock import WallClock
@@ -78,6 +79,7 @@ class Runtime:
     turn: TurnBudget = field(init=False)
     """The time budget for clients' commands in each turn of the reactor."""
     stalls: Stalls = field(init=False)
+    freezes: Freezes = field(init=False)
     key_rules: KeyRules = field(init=False)
 
     def __post_init__(self) -> None:
@@ -89,6 +91,7 @@ class Runtime:
         object.__setattr__(self, "turn", TurnBudget(self.clock))
         stalls = Stalls(self.now, self.settings.gossip_interval_s)
         object.__setattr__(self, "stalls", stalls)
+        object.__setattr__(self, "freezes", Freezes(self.now))
         settings = self.settings
         rules = KeyRules(
             settings.patterns, site=settings.site, redis_local=settings.redis_local

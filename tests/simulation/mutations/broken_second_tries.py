@@ -17,6 +17,20 @@ def _replaced(draw: int, before: str = "") -> History:
 
 MUTATIONS = (
     Mutation(
+        "R13",
+        "a replica takes the write of a frozen machine",
+        "if 0 < forward.late_after_ms < self.runtime.freezes.uptime_ms():",
+        "if False:",
+        "tests.protocol.test_freezes.FreezeTests.test_put",
+    ),
+    Mutation(
+        "R13",
+        "a frozen machine keeps the connections of its clients",
+        "self.settings, self.freezes = settings, freezes or Freezes(clock.seconds)",
+        "self.settings, self.freezes = settings, Freezes(clock.seconds)",
+        "tests.protocol.test_freezes.FreezeTests.test_redis_write",
+    ),
+    Mutation(
         "R22",
         "a second try has the time of its execution",
         "editor.dated(dating.ts), min(dating.ts, ts)",

@@ -249,7 +249,9 @@ class IdleRemotePeers:
 
     def _note_changes(self) -> None:
         members, replica = self._members, self._replica
-        header = replace(self._messenger.header(), lamport=0, ages_ms={}, wall_us=0)
+        header = replace(
+            self._messenger.header(), lamport=0, ages_ms={}, wall_us=0, uptime_ms=0
+        )
         live = members.alive() & members.peers
         state = header, replica.reported_clock, live, members.last_loss
         known = join(replica.durable.clock, *[self._replica_set.of(n).vv for n in live])
