@@ -68,8 +68,8 @@ MUTATIONS = (
     Mutation(
         "R22",
         "a second try replaces a later version below the floor",
-        "self._second_tries.is_too_late(request)",
-        "False",
+        "if repeat is None or self.remembers(self._first_sent_at(request)):",
+        "if True:",
         _TESTS + "RedisTests.test_ids_that_were_lost_and_a_past_that_was_forgotten",
     ),
     Mutation(
