@@ -17,6 +17,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+from tests.resp.libraries import COUNTING
 from twisted_kvs.resp.commands import introspection
 
 from .asking import early_count
@@ -210,6 +211,14 @@ class OracleTests(OracleCase):
             ]
         for words in [text.encode().split() for text in texts]:
             self.assertEqual(node.ask([words]), redis.ask([words]), words[:12])
+
+    def test_variables_of_libraries(self) -> None:
+        """Functions find the variables as the last call has left them."""
+        calls = "count 0", "collect 0 a", "count 0 3", "peek 0", "collect 0 b"
+        pipeline = [[b"FUNCTION", b"LOAD", b"REPLACE", COUNTING.encode()]]
+        pipeline += [[b"FCALL", *call.encode().split()] for call in calls * 2]
+        redis, node = self.beside()
+        self.assertEqual(node.ask(pipeline * 2), redis.ask(pipeline * 2))
 
     def test_hyperloglogs(self) -> None:
         """Both servers give the same estimates, and read each other's bytes."""

@@ -43,12 +43,6 @@ class FunctionTests(OneNodeCase):
             self.assert_refused(reply, cause)
             self.assertEqual(self.ask("FCALL", "f", 0), 1)
 
-    def test_calls_share_nothing(self) -> None:
-        """A variable of a library carries nothing from one client to the next."""
-        code = library("f", "n = n + 1 return n").replace("\n", "\nlocal n = 0 ")
-        self.ask("FUNCTION", "LOAD", code)
-        self.assert_replies(("FCALL f 0", 1), ("FCALL f 0", 1))
-
     def test_any_bytes(self) -> None:
         """Code that is no UTF-8, or has the line ends of Windows, stays as it is."""
         code = library("f", "return '\xe9'").replace("\n", "\r\n").encode("latin-1")

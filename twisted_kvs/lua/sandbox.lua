@@ -2,7 +2,8 @@
 -- `process.py`.
 --
 -- Invariant: a script gets only tables that are made for its run, and functions that
--- keep nothing.  So it can leave nothing behind for the next one.
+-- keep nothing.  So it can leave nothing behind for the next one.  A library stays loaded,
+-- but only for a call that brings the variables which the last call has left.
 
 local modules = ...
 local encode, decode = modules.cmsgpack.encode, modules.cmsgpack.decode
@@ -183,6 +184,15 @@ function mathematics.randomseed(seed)
   math.randomseed(seed)
 end
 
+-- The name of each built-in value, such as "redis.call", for the variables of libraries.
+local names = setmetatable({}, {__mode = "k"})
+
+local function name_members(prefix, library)
+  for key, value in pairs(library) do
+    if type(value) ~= "number" and type(value) ~= "string" then names[value] = prefix .. key end
+  end
+end
+
 local GUARDS = {
   coroutine = guard(coroutines), math = guard(mathematics), string = guard(string), table = guard(table),
   os = guard({clock = os.clock}),
@@ -191,25 +201,43 @@ for name, library in pairs({
   bit = modules.bit, cjson = modules.cjson.library, cmsgpack = modules.cmsgpack.library,
   redis = modules.redis.library, struct = modules.struct,
 }) do
+  name_members(name .. ".", library)
   GUARDS[name] = guard(function(_, key)
     local value = library[key]
     if type(value) ~= "function" then return value end
-    natives[value] = natives[value] or native(value)
+    if not natives[value] then
+      natives[value] = native(value)
+      names[natives[value]] = names[value]
+    end
     return natives[value]
   end)
+end
+
+for _, name in ipairs({"coroutine", "math", "string", "table", "os"}) do
+  name_members(name .. ".", GUARDS[name].__index)
 end
 
 -- Its name in Valkey, from which libraries may be imported.
 GUARDS.server = GUARDS.redis
 
 local function global(name)
-  if GUARDS[name] and not views[name] then views[name] = setmetatable({}, GUARDS[name]) end
+  if GUARDS[name] and not views[name] then
+    views[name] = setmetatable({}, GUARDS[name])
+    names[views[name]] = name
+  end
   return views[name] or base[name]
 end
 
 function base.rawget(from, key)
   if from == globals then return global(key) end
   return rawget(from, key)
+end
+
+name_members("", base)
+
+local function named(name)
+  local library, key = name:match("^(.*)%.(.*)$")
+  return library and global(library)[key] or global(name)
 end
 
 local function missing(name)
@@ -235,6 +263,10 @@ end)
 -- The compiled scripts, by source.  To compile a library's script takes longer than to
 -- run it.  They count against each script's memory, so they are dropped above 2 MiB.
 local compiled = {[SCRIPT] = {}, [FUNCTION] = {}}
+-- The loaded libraries, by source: their `globals` and `functions`, the result of
+-- `variables.survey`, and the text of the `variables` that they have now.
+local libraries = {}
+local FOR_VARIABLES = {origin = FUNCTION, sealed = SEALED, names = names, named = named}
 
 local function prepare(source)
   local script, why = compiled[origin][source]
@@ -254,18 +286,37 @@ local function with_place(why)
   return {text = why, line = place()}
 end
 
--- Runs the code of a library, anew for each call, and then its function `name`.
-local function call_function(library, name, keys, args)
-  local functions, limit = {}, name == "" and os.clock() + LOAD_S
+-- Runs the code of a library, and returns its functions.
+local function register(code, is_timed)
+  local functions, limit = {}, is_timed and os.clock() + LOAD_S
   local function check_time()
     if os.clock() > limit then debug.sethook(); error({err = "ERR FUNCTION LOAD timeout"}) end
   end
   if limit then debug.sethook(check_time, "", 100000) end
   registered = functions
-  library()
+  code()
   registered = nil
-  if limit then check_time(); return functions end
-  return (functions[name:lower()] or error({err = "ERR Function not found"})).callback(keys, args)
+  if limit then check_time() end
+  return functions
+end
+
+local function call_function(library, code, name, keys, args)
+  if not library.functions then
+    library.functions = register(code)
+    local surveyed = modules.variables.survey(library.functions, FOR_VARIABLES)
+    modules.variables.restore(surveyed, library.variables)
+    library.surveyed = surveyed
+  end
+  local entry = library.functions[name:lower()] or error({err = "ERR Function not found"})
+  return entry.callback(keys, args)
+end
+
+-- Gives the node the variables that a call has changed.  If they cannot be saved, the next
+-- call loads the library anew.
+local function keep_variables(library, source)
+  local text = library.surveyed and not next(globals) and modules.variables.save(library.surveyed)
+  if (text or "") ~= library.variables then ask(encode({"variables", text or ""})) end
+  if text then libraries[source], library.variables = library, text end
 end
 
 local function loaded(ok, result)
@@ -275,20 +326,31 @@ local function loaded(ok, result)
   return entries
 end
 
-local function run(source, name, keys, args, is_function)
+local function run(source, name, keys, args, is_function, variables)
   origin = is_function and FUNCTION or SCRIPT
   local script, why = prepare(source)
   if not script then return {"result", {err = why}} end
-  globals, natives = setmetatable({}, GLOBALS), {}
+  local body, library = script, variables and libraries[source]
+  if variables then
+    if not (library and library.variables == variables) then
+      library = {variables = variables, globals = setmetatable({}, GLOBALS)}
+    end
+    libraries[source] = nil -- An aborted call leaves the library in an unknown state.
+    body = function() return call_function(library, script, name, keys, args) end
+  elseif is_function then
+    body = function() return register(script, true) end
+  end
+  globals, natives = library and library.globals or setmetatable({}, GLOBALS), {}
   views = is_function and {_G = globals} or {KEYS = keys, ARGV = args, _G = globals}
+  if is_function then names[globals] = "_G" end
   modules.cjson.reset()
   modules.redis.reset(ask)
   setfenv(script, globals)
-  local ok, result = xpcall(
-    is_function and function() return call_function(script, name, keys, args) end or script, with_place)
+  local ok, result = xpcall(body, with_place)
   debug.sethook()
   setfenv(script, {})
   local flushed, failure = pcall(modules.redis.finish)
+  if flushed and library then flushed, failure = pcall(keep_variables, library, source) end
   if ended then return {"limit", "the script was ended"} end
   assert(passed(flushed, failure))
   if is_function and name == "" then return {"result", loaded(passed(ok, result))} end
@@ -322,7 +384,7 @@ return function(receiving, sending, seed, status)
       if collectgarbage("count") > KEPT_KB then
         collectgarbage()
         if collectgarbage("count") > KEPT_KB / 2 then
-          compiled = {[SCRIPT] = {}, [FUNCTION] = {}}
+          compiled, libraries = {[SCRIPT] = {}, [FUNCTION] = {}}, {}
           collectgarbage()
         end
       end

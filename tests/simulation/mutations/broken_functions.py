@@ -40,4 +40,26 @@ MUTATIONS = (
         "elif False:",
         "tests.storage.sqlite.test_split_copy.SharedKeyTests.test_catalog",
     ),
+    Mutation(
+        "R61",
+        "a step drops the variables of its functions",
+        "keyspace.scripts.keep_variables()",
+        "pass",
+        "tests.resp.test_variables."
+        "VariablesTests.test_functions_share_them_until_the_next_load",
+    ),
+    Mutation(
+        "R61",
+        "a call changes variables that a long call has read",
+        "admit(CATALOG)",
+        "pass",
+        "tests.resp.test_variables.VariablesTests.test_a_long_call_loses_no_count",
+    ),
+    Mutation(
+        "R61",
+        "all prefixes share the variables of a library",
+        'stamp, token.prefix if token else "")',
+        'stamp, "")',
+        "tests.resp.test_variables.PrefixTests.test_each_prefix_has_its_own",
+    ),
 )

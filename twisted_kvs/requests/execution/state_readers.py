@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from twisted_kvs.commands.meter import RunLater
 from twisted_kvs.commands.node_state.open_values import OpenValues
 from twisted_kvs.commands.node_state.step_context import Lua, NodeParts, StateReader
+from twisted_kvs.commands.node_state.variables import no_variables
 from twisted_kvs.core.gc.key_counts import KeyCounts
 from twisted_kvs.core.keys.rows import head_of
 from twisted_kvs.core.queries.linked_keys import LinkedKeys
@@ -40,6 +41,7 @@ def node_parts(
         rng=runtime.rng,
         wall_us=runtime.wall_us,
         lua=lua,
+        variables=no_variables(),
         summaries=replica.antichains.summaries,
         open_values=OpenValues() if has_shortcuts else None,
         page_size=runtime.settings.page_size,
