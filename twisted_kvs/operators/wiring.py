@@ -86,7 +86,7 @@ class OperatorParts(Parts):
             replication.primary_order,
             replication.seed_join,
             replication.peer_vectors,
-            requests.redis.advice,
+            requests.redis.pattern_report,
             requests.redis.crossings,
             requests.routing.majority,
             self.trends,

@@ -292,6 +292,7 @@ class CountTests(ExcuseCase):
             id_keys=ID_KEYS,
             redis_commit_ms=50,
             majority_keys=("major.*",),
+            local_keys=("*",),
         )
         far = Simulation(settings, nodes=2, sites=Sites("ab", 80))
         far.step(("advance", 2000))

@@ -46,7 +46,7 @@ class RedisParts(Parts):
     ) -> None:
         runtime, members = cluster.runtime, cluster.members
         replica, storage = cluster.replica, cluster.storage
-        self.advice = PatternReport(runtime, members, replication.replica_set)
+        self.pattern_report = PatternReport(runtime, members, replication.replica_set)
         self.crossings = Crossings(
             runtime.key_rules, members.sites, replication.primary_order
         )
