@@ -7,7 +7,12 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.auth.access_tokens import AccessToken
-from twisted_kvs.core.keys.patterns import MatchingKeys, PatternSettings, sieve
+from twisted_kvs.core.keys.patterns import (
+    MatchingKeys,
+    PatternSettings,
+    initials,
+    sieve,
+)
 from twisted_kvs.core.keys.rules import (
     FOUND_MAX,
     LOCAL,
@@ -90,4 +95,6 @@ class RuleTests(SynchronousTestCase):
         patterns, key = ["".join(glob) + "*"], stored_key(database, b"".join(name))
         may_match = sieve(patterns)
         assert may_match is not None
-        self.assertTrue(may_match(key) or key not in MatchingKeys(patterns))
+        if key in MatchingKeys(patterns):
+            self.assertTrue(may_match(key))
+            self.assertIn(key[0], initials(patterns) or key)

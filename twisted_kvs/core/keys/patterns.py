@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from twisted_kvs.core.errors import BadConfiguration
 
-from .databases import DATABASES, database_and_name
+from .databases import DATABASES, FIRST_PLAIN, database_and_name
 from .globs import PATTERN_BYTES_MAX, expression, fixed_bytes, needle
 
 VARIABLES = (
@@ -132,16 +132,27 @@ def sieve(patterns: Sequence[str]) -> Callable[[str], object] | None:
 
     Return None if there is no pattern.
     """
-    choices = []
-    for pattern in patterns:
-        glob = _split(pattern)[1].encode()
-        # Other bytes than these look different in an encoded key.
-        beginning = re.split(rb"[^ -~]", fixed_bytes(glob))[0].decode()
-        choices.append(re.escape(beginning) or f".*?{re.escape(needle(glob))}")
+    choices = [
+        re.escape(_beginning(one)) or f".*{re.escape(needle(_split(one)[1].encode()))}"
+        for one in patterns
+    ]
     if not choices:
         return None
     choice = "|".join(dict.fromkeys(choices))
     return re.compile(rf"[\0-\x1f]?(?:{choice})", re.DOTALL).match
+
+
+def initials(patterns: Sequence[str]) -> frozenset[str] | None:
+    """Return the first characters that stored keys of the patterns have; None: any."""
+    found = {_beginning(one)[:1] for one in patterns}
+    if "" in found:
+        return None
+    return frozenset([*found, *map(chr, range(ord(FIRST_PLAIN)))] if found else ())
+
+
+def _beginning(pattern: str) -> str:
+    # Stop at any byte but printable ASCII, which looks different in an encoded key.
+    return re.split(rb"[^ -~]", fixed_bytes(_split(pattern)[1].encode()))[0].decode()
 
 
 class PatternSettings(NamedTuple):

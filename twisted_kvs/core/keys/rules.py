@@ -27,7 +27,7 @@ from msgspec.structs import replace
 
 from .databases import database_and_name
 from .libraries import BULL, BULL_COUNTER, DOCKET, JOB_PATTERNS
-from .patterns import MatchingKeys, PatternSettings, quote, sieve
+from .patterns import MatchingKeys, PatternSettings, initials, quote, sieve
 
 RULES_PROTOCOL = 12
 """From this protocol version on, keys are ordered by default, and libraries count."""
@@ -102,10 +102,14 @@ class KeyRules:
         self.majority_mark = zlib.crc32(ascii(marks).encode())
         """A checksum that changes with the set of majority keys."""
         sources = patterns | JOB_PATTERNS if self._knows_jobs else patterns
-        unusual = [*sources.id_keys, *sources.majority_keys, *self.found_patterns()]
-        if self.has_local_keys:
-            unusual += sources.ordered_keys if self.usual is LOCAL else local
-        self._may_match = sieve(unusual)
+        away = [*sources.majority_keys, *self.found_patterns()]
+        if self.usual is LOCAL:
+            away += sources.ordered_keys
+        some_local = local if self.has_local_keys and self.usual is ORDERED else ()
+        self.may_leave_home = None if some_local else initials(away)
+        """The first characters of the keys that need more than the primary of ``home``;
+        None if any key may.  A GET has no time to ask ``of`` about each key."""
+        self._may_match = sieve([*sources.id_keys, *away, *some_local])
         for callback in self._on_change:
             callback()
 
