@@ -200,14 +200,15 @@ class OwnWritesTests(ShardCase):
         self.assertGreater(self.count_misses(lines), 0)
         self.assert_shard(2, 2)
 
-    def test_master_that_does_not_answer(self) -> None:
-        """The write is made without it, so a read at the master misses that."""
+    def test_master_that_only_a_proxy_reaches(self) -> None:
+        """The other replicas send their writes through that proxy."""
         self.open()
         lines = self.connect_all()
         for at in (1, 2):
             self.simulation.injector.cut(0, at)
-        self.assertEqual(lines[2].ask("SET", "k", "new", limit_s=7), "OK")
-        self.assertEqual(lines[0].ask("GET", "k"), b"old")
+        for at in (1, 2):
+            self.assertEqual(lines[at].ask("SET", "k", at, limit_s=6), "OK")
+            self.assertEqual(lines[0].ask("GET", "k"), b"%d" % at)
 
     def test_last_write_of_a_dead_master(self) -> None:
         """

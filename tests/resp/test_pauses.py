@@ -78,6 +78,8 @@ class PauseTests(FailoverCase):
         self.cluster.advance(6.5)
         self.assertEqual(self.lines[PROXY].received(), [])
         self.assertEqual(self.lines[PROXY].answer(limit_s=1.5), 1)
+        # The next write does not wait for so long again.
+        self.assertEqual(self.lines[PROXY].ask("INCR", "n", limit_s=1), 2)
 
     def test_a_node_that_stops(self) -> None:
         """It refuses a waiting write, and does not take it beside the primary."""
