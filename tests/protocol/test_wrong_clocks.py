@@ -75,6 +75,18 @@ class TtlTests(WrongClockCase):
         self.heal()
         self.assertCountEqual(self.ask(0, "HKEYS h"), [b"old", b"left", b"right"])
 
+    def test_both_sides_increment_a_field(self) -> None:
+        """A stamp beyond the TTL does not begin a new count."""
+        self.ask(0, "HSET h f 10"), self.ask(0, "HEXPIRE h 600 FIELDS 1 f")
+        self.cluster.advance(1)
+        self.injector.skew(2, HOURS_S)
+        self.injector.partition(0b100)
+        self.cluster.advance(6)
+        self.ask(0, "HEXPIRE h 900 FIELDS 1 f")
+        self.ask(0, "HINCRBY h f 1"), self.ask(2, "HINCRBY h f 2")
+        self.heal()
+        self.assertEqual(self.ask(0, "HGET h f"), b"13")
+
     def test_timestamps_of_fields_stay_wall_clocks(self) -> None:
         self.injector.skew(2, HOURS_S)
         self.injector.partition(0b100)

@@ -10,6 +10,7 @@ from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.auth.client_tokens import decode_header, encode_token
 
 from .libraries import COUNTING
+from .long_steps import outcome, send_together
 from .redis_case import OneNodeCase
 
 SECRET = b"s" * 32
@@ -59,12 +60,12 @@ class VariablesTests(VariablesCase):
         self.assertEqual([self.call("count", 200), self.call("count")], [2, 3])
 
     def test_a_long_call_loses_no_count(self) -> None:
-        self.patch(meter, "SHORT_US_MAX", 2000)
-        self.line.send("FCALL", "count", 0, 1500)
-        other = self.connect()
-        counts = [other.ask("FCALL", "count", 0) for _ in range(5)]
-        self.cluster.advance(5)
-        self.assertCountEqual([*counts, *self.line.received()], range(1, 7))
+        """A call that changes the variables waits for a long step that read them."""
+        long = self.connect()
+        send_together(long, "FCALL count 0", "SLEEP 2")
+        self.cluster.advance(0.5)
+        self.assertEqual(self.ask("FCALL", "count", 0, limit_s=5), 2)
+        self.assertEqual(outcome(long), [1, None])
 
     def test_transactions(self) -> None:
         """Their calls see each other, and count only if the step succeeds."""

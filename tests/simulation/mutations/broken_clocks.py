@@ -54,6 +54,13 @@ MUTATIONS = (
         f"{_CASES}.HttpTests.test_ttl_and_timestamp",
     ),
     Mutation(
+        "R63",
+        "a stamp beyond the TTL begins a new count",
+        "min(share.last, other.expires() - 1)",
+        "share.last",
+        f"{_CASES}.TtlTests.test_both_sides_increment_a_field",
+    ),
+    Mutation(
         "R32",
         "a timestamp beyond the TTL ends a sibling",
         "at = min(at, lifetime.expires - 1)",

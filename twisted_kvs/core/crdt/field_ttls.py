@@ -118,7 +118,9 @@ def _is_overtaken(cell: Cell, history: History, other: Cell) -> bool:
         and not history.has_seen(make_tag(share.last, writer))
     ]
     if all(map(history.has_seen, other.holding())):
-        return any(share.last >= cell.expires() for share in unseen)
+        # The increments came before the other's own expiry, whatever their stamps are.
+        stamps = [min(share.last, other.expires() - 1) for share in unseen]
+        return any(stamp >= cell.expires() for stamp in stamps)
     # The other sibling has set a TTL.  That is a renewal, unless its counter is new.
     beginnings = [began for _, began in _shares_left(other)]
     return not other.entries and min(beginnings, default=0) >= cell.expires()
