@@ -13,6 +13,7 @@ from threading import Event
 from tests.process.asking import status
 from tests.process.cutting import CUTTABLE, CuttableCase
 from tests.process.harness import NodeProcess, free_names, wait_serving, wait_until
+from tests.process.redis_servers import Address
 from twisted_kvs.cli.demo.children import DISTANT
 
 from .programs import find_programs
@@ -44,6 +45,7 @@ class QueueCase(CuttableCase):
         :param sites: a letter for the site of each node.
         """
         self.clients: list[QueueClient] = []
+        self._once_alone: list[Address] = []
         names = free_names(3)
         ports = self.prepare_nodes(names, command=self.command, **settings)
         self.ports = dict(zip(self.nodes, ports, strict=True))
@@ -53,6 +55,11 @@ class QueueCase(CuttableCase):
         self.start_prepared()
         primary = self.primary()
         return sorted(self.nodes, key=lambda node: node is not primary)
+
+    def cut_off(self, *alone: NodeProcess | None) -> None:
+        """Cut nodes off.  They close their connections, so their workers may exit."""
+        super().cut_off(*alone)
+        self._once_alone += [self.ports[node] for node in alone if node]
 
     def primary(self) -> NodeProcess:
         """Wait until all nodes reach each other and name one primary; return it."""
@@ -96,6 +103,7 @@ class QueueCase(CuttableCase):
         while True:
             for client in self.clients:
                 may_exit = restarts or client.library in self.supervised
+                may_exit |= client.server in self._once_alone
                 if may_exit and "work" in client.exited():
                     print(f"{client.name} is started again")
                     client.start("work")

@@ -9,7 +9,7 @@ import os
 import sys
 import time
 
-from redis import ResponseError
+import redis
 
 URL = f"redis://{os.environ['REDIS']}"
 PATIENT_URL = f"{URL}?socket_timeout=30"
@@ -37,7 +37,7 @@ def repeating(put):
         while True:
             try:
                 return put(*order)
-            except ResponseError as error:
+            except redis.ResponseError as error:
                 if not ("UNKNOWN" in str(error) or "KVS_MAJORITY_KEYS" in str(error)):
                     raise
                 print(error, file=sys.stderr)
@@ -53,4 +53,9 @@ def main(work, put):
         return
     for line in sys.stdin:
         name, delay_s = line.split()
-        put(name, int(delay_s))
+        try:
+            put(name, int(delay_s))
+        except redis.ConnectionError as error:
+            # A node that loses the majority closes its connections once.
+            print(error, file=sys.stderr)
+            put(name, int(delay_s))
