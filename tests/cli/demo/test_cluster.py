@@ -118,6 +118,8 @@ class DemoTests(SynchronousTestCase):
         self.plans = node_plans(plan, self.directory)
         demo, _ = self.begin()
         self.assertIn("8083  replica  Redis port 8087  boston\n", self.said[0])
+        self.assertEqual(self.plans[2].settings["KVS_LOCAL_KEYS"], "london:*,boston:*")
+        self.assertIn("-p 8087 -r 20 incr boston:", things_to_try(self.plans, "kvs"))
         self.successResultOf(demo.order("cut london"))
         self.assertEqual(demo.state["cut"], [0, 1])
 
