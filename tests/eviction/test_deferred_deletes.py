@@ -151,12 +151,12 @@ class DeferredTests(CappedCase):
         self.assertIsNone(self.far("HGET", "k", "user"))
 
     def test_getdel_without_policy(self) -> None:
-        """A GETDEL that finds nothing destroys no value."""
+        """A GETDEL that finds nothing still wins against an earlier write."""
         self.begin("SET k old", ttl=6, policy="noeviction", data_bytes_max=None)
         self.far("SET", "k", "new")
         self.assertIsNone(self.ask("GETDEL", "k"))
         self.heal()
-        self.assertEqual(self.ask("GET", "k"), b"new")
+        self.assertIsNone(self.ask("GET", "k"))
 
     def test_watch_without_policy(self) -> None:
         """A GETDEL that finds nothing does not abort a WATCH."""

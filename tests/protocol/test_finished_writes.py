@@ -191,6 +191,13 @@ class HealthyDeleteTests(BothPortsCase):
         self.assertEqual(outcome(self.lines[0]), [None, 0])
         self.assertEqual(self.commits(), before)
 
+    def test_no_commit_for_an_expired_key(self) -> None:
+        self.lines[0].ask("SET", "k", "v", "PX", 300)
+        self.cluster.advance(0.31)
+        before = self.node(0).replica.last_commit
+        self.assertEqual(self.lines[0].ask("DEL", "k"), 0)
+        self.assertEqual(self.node(0).replica.last_commit, before)
+
     def test_no_event_for_a_missing_key(self) -> None:
         """Nor if the delete writes a tombstone, because a member is away."""
         listener = self.connect(1)
@@ -232,6 +239,13 @@ class FinishedPutTests(BothPortsCase):
         first, *others = [self.took_s(1, Write("k", b"1")) for _ in range(5)]
         self.assertLess(first, 0.3)
         self.assertLess(max(others), 0.06)
+
+    def test_a_stalled_primary_delays_one_put(self) -> None:
+        """No push fails, and none is confirmed."""
+        self.process(0).disk.delay_s = 1.5, 1.5
+        first, *others = [self.took_s(1, Write("k", b"1")) for _ in range(4)]
+        self.assertLess(first, 0.3)
+        self.assertLess(max(others), 0.1)
 
     def test_writes_wait_again_when_the_primary_is_back(self) -> None:
         self.simulation.injector.cut_off(0)

@@ -64,7 +64,7 @@ MUTATIONS = (
         "each write waits for a primary that confirms nothing",
         "self._overdue.add(name)",
         "pass",
-        _PUTS + "test_a_silent_primary_delays_one_put",
+        _PUTS + "test_a_stalled_primary_delays_one_put",
     ),
     Mutation(
         "R23",

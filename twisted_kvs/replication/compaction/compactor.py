@@ -213,10 +213,10 @@ class Compactor:
         self._next_pass_at = now + self._runtime.settings.compact_interval_s
         if not self._passes.may_run:
             return
-        is_sealer, passed_us, absence = self._writes_seals(), self._passed_us(), None
+        is_sealer, passed_us, absence = self._writes_seals(), self.passed_us(), None
         self.absences.prepare()
         if not dead.isdisjoint(self.blocked_by()):
-            absence = Absence(dead, self._stable_without(dead), self._passed_us(dead))
+            absence = Absence(dead, self._stable_without(dead), self.passed_us(dead))
         if self._passes.received_seals > self._backoff_seals:
             self._backoff_ends = 0.0
         # No backoff is needed while a member is absent: the stable vector stands still,
@@ -250,7 +250,7 @@ class Compactor:
         editor, stable_vv = self._replica.editor, self.stable
         ended = lru_cache(maxsize=1)(partial(self._ended_writers, stable_vv))
         kept_from_us = self._kept_from_us()
-        passed_us, kept = self._passed_us(), self._runtime.settings.writers_kept
+        passed_us, kept = self.passed_us(), self._runtime.settings.writers_kept
         editor.learn(Forgettable(stable_vv, passed_us, kept_from_us, ended, kept))
         if dots := editor.take_doubted():
             self.doubted += len(dots)
@@ -271,7 +271,7 @@ class Compactor:
         """
         if not (self._members.unaware() or self._lacks_last_writes()):
             return COUNTER_MAX
-        return self._passed_us() - int(self._runtime.settings.removed_dial_s * 1e6)
+        return self.passed_us() - int(self._runtime.settings.removed_dial_s * 1e6)
 
     def _lacks_last_writes(self) -> bool:
         """
@@ -343,7 +343,7 @@ class Compactor:
             and min(members.replicas(), key=name_order, default=None) == members.me
         )
 
-    def _passed_us(self, absent: frozenset[Name] = frozenset()) -> int:
+    def passed_us(self, absent: frozenset[Name] = frozenset()) -> int:
         """
         Return a time that the wall clocks of all members but ``absent`` have passed.
         """

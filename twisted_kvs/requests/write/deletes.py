@@ -38,6 +38,7 @@ from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.replica.records.executed import is_forwarding_id
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Antichain, Version, visible
+from twisted_kvs.replication.compaction.compactor import Compactor
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.door import Door
@@ -53,6 +54,7 @@ class Deletes:
     _replica: Replica
     _standing: OwnStanding
     _primary_order: PrimaryOrder
+    _compactor: Compactor
     _door: Door
     _finished_writes: FinishedWrites
     _is_local: Callable[[str], bool]
@@ -84,14 +86,17 @@ class Deletes:
         :raises MustAskMembers: if the answer depends on the members.
         """
         stored = self._replica.antichains.outline(key)
-        if visible(stored) or _may_have_expired_fields(stored):
-            return False  # The value has expired here, but other nodes may show it.
+        if _may_have_expired_fields(stored):
+            return False
         if _has_client_id(request) or self._door.lacks(request):
             return False
         is_sole_writer = self._members.alone or (
             self._primary_order.is_primary and not self._is_local(key)
         )
-        return is_sole_writer and self._finished_writes.has_all(request)
+        if not (is_sole_writer and self._finished_writes.has_all(request)):
+            return False
+        # A value that has expired here still shows at a node whose clock is behind.
+        return not (stored and visible(stored, wall_us=self._compactor.passed_us()))
 
     def may_renew(self, request: KeyRequest, version: Version) -> bool:
         """

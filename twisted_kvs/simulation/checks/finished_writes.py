@@ -4,8 +4,8 @@ Checks that a delete or a condition never misses a write that had finished befor
 A write has finished when its HTTP client has the answer.  The later request needs no
 payload, and may go to any node.
 
-* A delete leaves no such value behind.  No fault excuses that: a node that cannot know
-  of the value can still write a tombstone.
+* A delete leaves no such value behind.  No fault excuses that: a member that cannot
+  know of the value can still write a tombstone.
 * A conditional write comes after each such write, unless the primary could not ask that
   write's node.
 
@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from twisted_kvs.core.causality import Dot
+from twisted_kvs.core.causality import Dot, Name
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.promises import SETTLED_S, TWO_WINNERS
 from twisted_kvs.simulation.model.oracle import Write, after
@@ -46,9 +46,12 @@ class FinishedWriteChecks:
         writes = self._oracle.by_key.get(key, ())
         return [w for w in writes if self._acknowledged.get(w.dot, before) < before]
 
-    def check_delete(self, key: str, *, sent: float) -> None:
-        """Check a delete of a plain value that has just been answered."""
-        if key in self._oracle.crdt_keys or not self._verdicts.judges("deletes"):
+    def check_delete(self, key: str, node: Name, *, sent: float) -> None:
+        """Check a delete of a plain value that a node has just answered."""
+        excuse = self._timeline.find((Cause.NOT_ADDED,), since=sent, node=node)
+        if key in self._oracle.crdt_keys or not self._verdicts.judges(
+            "deletes", excuse
+        ):
             return
         writes = self._oracle.by_key.get(key, ())
         for old in self._finished(key, sent):

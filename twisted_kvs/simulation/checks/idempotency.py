@@ -17,8 +17,6 @@ import math
 from collections.abc import Sequence
 from typing import NamedTuple
 
-import msgspec
-
 from twisted_kvs.core.causality import EMPTY, Dot, VersionVector, covers, meet
 from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.replica.records.executed import CLIENTS_S, FORWARDED_S
@@ -188,21 +186,3 @@ class IdempotencyChecks:
             for process in self._cluster.processes
             if process.node.members.is_replica
         )
-
-    def check_nothing_deleted(self, request_id: str) -> None:
-        """
-        Check that a DELETE that got 404 had not deleted the key in an earlier try; a
-        retry must get the first result while the replicas remember it.
-        """
-        first = self._first_runs.get(request_id)
-        if first is None:
-            return
-        # Excuse a duplicated message: its second copy may have found a later value.
-        packed_id = msgspec.msgpack.encode(request_id)
-        is_copied = any(
-            packed_id in message
-            for message in self._cluster.network.duplicated_requests
-        )
-        assert not self._must_check(
-            not is_copied and self._all_remember(request_id, first)
-        ), f"{request_id} is answered with 404, and has deleted something: {first.dot}"

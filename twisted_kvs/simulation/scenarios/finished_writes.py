@@ -72,4 +72,5 @@ class FinishedWriteScenarios:
             return
         if self._races.ask(node, f"{way} key", key) in (0, 1):
             self._monitor.record_writes()
-            self._monitor.finished_writes.check_delete(clients.key(key), sent=sent)
+            checks = self._monitor.finished_writes
+            checks.check_delete(clients.key(key), clients.at(node), sent=sent)
