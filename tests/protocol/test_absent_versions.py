@@ -58,6 +58,7 @@ class ExpiredTests(CappedCase):
     def test_overwritten_with_a_slow_clock(self) -> None:
         """The write wins on the disks, too: its past stays beside the freed value."""
         self.heal()
+        self.trust_own_clocks()
         self.cluster.set_skew(self.names[2], -10 * 10**6)
         self.cluster.advance(2)
         self.ask("SET", "key", VALUE, "EX", 10)

@@ -277,12 +277,9 @@ MUTATIONS = (
         "R27",
         "a delete leaves a value that has expired at its node only",
         "replica.has_value(write.key)",
-        "replica.etag(write.key, wall_us=self._runtime.wall_us())",
-        History(
-            "put_with_ttl node=n1 seconds=5; advance milliseconds=200; "
-            "skew node=n0 seconds=3600; delete node=n0; advance milliseconds=200; "
-            "get node=n1; advance milliseconds=200"
-        ),
+        "replica.etag(write.key, wall_us=self._door.runtime.wall_us())",
+        "tests.requests.write.test_expiry.ExpiryTests."
+        "test_a_delete_holds_for_nodes_whose_clocks_are_behind",
     ),
     Mutation(
         "R28",
