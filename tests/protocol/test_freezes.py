@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from tests.protocol.second_try_case import PROXY, SecondTryCase
 from twisted_kvs.core.errors import Overloaded
+from twisted_kvs.core.messages.forwards import Forward
+from twisted_kvs.core.messages.peer import Refused
+from twisted_kvs.core.messages.requests import Operation, Write
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.web.answers import Answers
 
@@ -37,6 +40,24 @@ class FreezeTests(SecondTryCase):
         answer = Answers(self.node(PROXY)).put("k", b'"old"', EMPTY_PAYLOAD)
         self.assert_new()
         self.failureResultOf(answer, Overloaded)
+
+    def test_a_large_write_may_take_its_time_on_a_slow_line(self) -> None:
+        """The receiver takes this write for one that has travelled for 10 s."""
+        node = self.node(self.first)
+        for size, is_refused in (100, True), (2**20, False):
+            forward = Forward(
+                operation=Operation.PUT,
+                writes=(Write("k", b'"%b"' % (b"x" * size)),),
+                vector={},
+                lamport=0,
+                upto={},
+                budget_ms=60_000,
+                late_after_ms=node.runtime.freezes.uptime_ms() - 6000,
+            )
+            proxy = self.node(PROXY)
+            answering = node.answer_peer(proxy.me, proxy.runtime.boot_id, forward)
+            answer = self.cluster.wait(answering)
+            self.assertEqual(isinstance(answer, Refused), is_refused)
 
     def test_a_wall_clock_that_jumps_is_no_pause(self) -> None:
         self.simulation.injector.skew(self.first, 3600)

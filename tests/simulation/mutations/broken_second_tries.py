@@ -19,7 +19,7 @@ MUTATIONS = (
     Mutation(
         "R13",
         "a replica takes the write of a frozen machine",
-        "if 0 < forward.late_after_ms < self.runtime.freezes.uptime_ms():",
+        "if forward.late_after_ms and late_ms > 0 and late_ms > _travel_ms(forward):",
         "if False:",
         "tests.protocol.test_freezes.FreezeTests.test_put",
     ),

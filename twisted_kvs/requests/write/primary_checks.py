@@ -59,9 +59,8 @@ class PrimaryChecks:
         # With a full disk nothing is written, and the client gets the disk's error.
         if not (order.is_primary or self._committer.is_failing):
             raise NotPrimary(f"{self._members.me} is not the primary any more")
-        if request.unanswered_at is not None and self._second_tries.is_too_late(
-            request
-        ):
+        is_repeat = request.unanswered_at is not None
+        if is_repeat and self._second_tries.is_too_late(request):
             return Unanswered(MAYBE_EXECUTED)
         if request.conditional:
             if may_ask and self._depends_on_members(request):
