@@ -286,8 +286,16 @@ class ClusterTests(TrackingCase):
         self.cluster.advance(5)
         self.assertEqual(line.received()[1:], [[b"invalidate", [b"k"]]])
 
+    def test_a_full_replica_hears_of_changes(self) -> None:
+        """Its feed then comes from a replica with room."""
+        line = self.track(1, "", "GET k")
+        self.injector.full(1, True)
+        self.ask("SET", "k", 1)
+        self.assert_dropped(line, "k", seconds=tracking.CHECK_S)
+
     def test_a_feed_that_is_behind(self) -> None:
-        """A replica that cannot store what its clients read invalidates all keys."""
+        """A node whose feed lacks what its clients read invalidates all keys."""
+        self.patch(self.node(1).replication.standing, "stand_ins", list)
         line = self.track(1, "", "GET k")
         self.injector.full(1, True)
         self.ask("SET", "k", 1)
