@@ -41,6 +41,7 @@ class SecondTryChecks:
     def __init__(self, facts: Facts) -> None:
         self._cluster, self._oracle = facts.cluster, facts.oracle
         self._events, self._verdicts = facts.events, facts.verdicts
+        self._timeline = facts.timeline
         self._sent: Counter[str] = Counter()
         """How often clients have sent each of their ids."""
         self._tries: dict[tuple[str, str], list[_Try]] = {}
@@ -109,12 +110,23 @@ class SecondTryChecks:
         is_ordered = after(later, repeated) or covered(later, second.payload)
         if is_ordered or later is repeated or repeated.dot in self._oracle.renewals:
             return
+        if self._was_rolled_back(later, since=second.at - FORWARDED_S):
+            return
         self._events["first try replaced"] += 1
         if self._verdicts.judges("repeats: second tries", self._excuse(second, later)):
             assert not after(repeated, later) and later.rank > repeated.rank, (
                 f"the second try {repeated} wins against {later}, which has replaced "
                 "the first try"
             )
+
+    def _was_rolled_back(self, write: Write, *, since: float) -> bool:
+        """Whether a full disk has undone a write, which no client has seen then."""
+        node = actor_name(write.actor)
+        vectors = [one.node.replica.applied.vv for one in self._cluster.processes]
+        is_gone = not any(covered(write, vector) for vector in vectors)
+        return is_gone and bool(
+            self._timeline.find((Cause.FULL_DISK,), since=since, node=node)
+        )
 
     def _excuse(self, second: _Try, later: Write) -> Cause | None:
         """Return ``WRONG_CLOCK`` if a node may have missed a step of a clock."""
