@@ -28,6 +28,7 @@ STATUS = {
     errors.UnsupportedBody: 415,
     errors.ConditionFailed: 412,
     errors.IdempotencyMismatch: 422,
+    errors.FallbackSide: 421,
     errors.PeerError: 502,
     errors.PeerUnreachable: 502,
     errors.PeerRefused: 502,

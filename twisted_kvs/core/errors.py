@@ -113,9 +113,11 @@ class FallbackSide(KVSError):
     code = "fallback_side"
     status = 421
 
-    def __init__(self, message: str = CUT_OFF, *, rank: int = 1) -> None:
+    def __init__(
+        self, message: str = CUT_OFF, *, rank: int = 1, at: int | None = None
+    ) -> None:
         """:param rank: that of the node's side; 0 would be the main side."""
-        super().__init__(message)
+        super().__init__(message, at=at)
         self.rank = rank
 
 
