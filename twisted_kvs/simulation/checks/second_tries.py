@@ -49,8 +49,6 @@ class SecondTryChecks:
         self._open: dict[tuple[Dot, Dot], tuple[_Try, int]] = {}
         """For each first and second try: the second one, and how many writes of the key
         it was compared with."""
-        self.dated_back: dict[Dot, int] = {}
-        """The versions of all second tries, with the wall clocks of their nodes."""
 
     def sent(self, request_id: str) -> None:
         """Record that a client sends a request, perhaps again."""
@@ -69,7 +67,7 @@ class SecondTryChecks:
         is_second = bool(options.attempt.tried) or request.unanswered_at is not None
         is_second |= options.attempt.repeat is not None
         if options.attempt.repeat is not None:
-            self.dated_back.update(dict.fromkeys(new, applied.ts))
+            self._oracle.second_tries.update(new)
         # Skip conditional requests: their second try may build on later writes.
         if not new or is_internal(key) or request.conditional:
             return
@@ -101,7 +99,7 @@ class SecondTryChecks:
             or write.key in oracle.crdt_keys
             or write.dot in oracle.renewals
             or write.dot in oracle.evictions
-            or write.dot in self.dated_back
+            or write.dot in oracle.second_tries
             or is_restored_loser(oracle, write)
         )
 

@@ -225,8 +225,8 @@ class ReadChecks:
         session.knows = knows
 
     def _is_one_write(self, dots: Sequence[Dot]) -> bool:
-        """Return whether a value comes from at most one write, renewals aside."""
-        return len(set(dots) - self._oracle.renewals) < 2
+        """Return whether at most one request of a client has written a value."""
+        return len(set(dots) - self._oracle.renewals - self._oracle.second_tries) < 2
 
     def _common_past(self, dots: Sequence[Dot]) -> VersionVector:
         """Return what a client certainly knows after reading any of these writes."""

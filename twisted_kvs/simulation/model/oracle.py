@@ -141,6 +141,8 @@ class Oracle:
         """Maps each earlier write of an atomic batch to the batch's last write."""
         self.renewals: set[Dot] = set()
         """Writes that change only the expiry of a value, as a client asked."""
+        self.second_tries: set[Dot] = set()
+        """Writes that a node has sent again, and dated back."""
         self.evictions: set[Dot] = set()
         """Writes by which nodes have evicted keys."""
         self.unstored: set[Dot] = set()
