@@ -29,6 +29,7 @@ from twisted_kvs.replication.catch_up.delta_sender import DeltaSender
 from twisted_kvs.replication.lost_writes import LostWrites
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.messaging.polls import Polls
+from twisted_kvs.replication.old_disks import OldDisks
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
@@ -143,6 +144,7 @@ class Process:
             messenger=messenger,
             polls=Polls(runtime, members, messenger, lambda *_: Deferred()),
             lost_writes=lost_writes,
+            old_disks=OldDisks(*local),
         )
         self.members = set(world.names)
         """The members whose reports it waits for before it forgets anything."""

@@ -67,7 +67,6 @@ from twisted_kvs.runtime.timer import Timer
 from twisted_kvs.runtime.waiters import Waiters
 from twisted_kvs.storage.committer import Committer
 
-from .old_disks import OldDisks
 from .replica_set import ReplicaSet
 
 _SERVING = Standing.SERVING  # Attributes of an enum are slow before Python 3.12.
@@ -97,14 +96,6 @@ class OwnStanding:
     def __attrs_post_init__(self) -> None:
         """Start as lagging.  The node asks no peer before ``start``."""
         self.level = Standing.LAGGING
-        self.old_disks = OldDisks(
-            self._runtime,
-            self._members,
-            self._replica_set,
-            self._replica,
-            self._committer,
-        )
-        """Knows whether this node's disk may be an old copy."""
         self.pulling = True
         """Whether this node pulls from peers; False once a demoted replica has stopped
         pulling."""

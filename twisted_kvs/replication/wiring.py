@@ -35,6 +35,7 @@ from .messaging.peer_problems import PeerProblems
 from .messaging.polls import Polls
 from .messaging.probes import Probes
 from .messaging.site_routes import IdleRemotePeers, SiteFetchLock
+from .old_disks import OldDisks
 from .own_standing import OwnStanding
 from .primary import PrimaryOrder
 from .pushes.large_values import LargeValues
@@ -73,6 +74,9 @@ class ReplicationParts(Parts):
         self.speculative = SpeculativeWrites(runtime, self.replica_set, replica)
         self.lost_writes = LostWrites(
             runtime, members, self.replica_set, replica, committer, self.standing
+        )
+        self.old_disks = OldDisks(
+            runtime, members, self.replica_set, replica, committer
         )
         self.primary_order = PrimaryOrder(
             members, self.replica_set, replica, committer, self.standing
@@ -130,6 +134,7 @@ class ReplicationParts(Parts):
             self.messenger,
             self.polls,
             self.lost_writes,
+            self.old_disks,
         )
         self.site_lock = SiteFetchLock(runtime, members, self.messenger)
         self.pulls = Pulls(
@@ -153,7 +158,7 @@ class ReplicationParts(Parts):
             committer,
             self.large_values,
             self.pulls,
-            self.standing.old_disks,
+            self.old_disks,
             self.delta_receiver,
         )
 

@@ -48,7 +48,7 @@ MUTATIONS = (
     Mutation(
         "R10",
         "the origins in a stage are ignored",
-        "self.standing.old_disks.before_merging(part)",
+        "self.old_disks.before_merging(part)",
         "pass",
         _TESTS + "RemovedTests.test_the_changes_come_in_parts",
     ),

@@ -58,6 +58,7 @@ from twisted_kvs.core.versions import Version
 from twisted_kvs.replication.lost_writes import LostWrites
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.messaging.polls import Polls
+from twisted_kvs.replication.old_disks import OldDisks
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.runtime.environment import Runtime
@@ -84,6 +85,7 @@ class DeltaReceiver:
     messenger: Messenger
     polls: Polls
     lost_writes: LostWrites
+    old_disks: OldDisks
 
     def __post_init__(self) -> None:
         self.receiving_from: Name | None = None
@@ -136,7 +138,7 @@ class DeltaReceiver:
     async def _take_one_part(
         self, peer: Name, delta: Delta, asked_at: float | None
     ) -> bool:
-        self.standing.old_disks.before_merging(delta.versions)
+        self.old_disks.before_merging(delta.versions)
         commit = self.replica.apply_delta(delta)
         if commit is None:
             return False
@@ -220,7 +222,7 @@ class DeltaReceiver:
         for at in range(0, len(versions) or 1, size):
             dots = live if at + size >= len(versions) else None
             part = versions[at : at + size]
-            self.standing.old_disks.before_merging(part)
+            self.old_disks.before_merging(part)
             commit = self.replica.staging.add(stage, part, dots)
             await self.committer.durable(commit)
 

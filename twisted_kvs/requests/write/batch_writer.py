@@ -30,6 +30,7 @@ from twisted_kvs.core.replica.records.executed import LONG_BYTES_MAX, shortened
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.versions import Antichain
+from twisted_kvs.replication.old_disks import OldDisks
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.requests.accepted import Accepted
 from twisted_kvs.requests.in_flight import InFlight
@@ -52,6 +53,7 @@ class BatchWriter:
 
     replica: Replica
     committer: Committer
+    old_disks: OldDisks
     standing: OwnStanding
     pending_acks: PendingAcks
     in_flight: InFlight
@@ -75,8 +77,7 @@ class BatchWriter:
                 key: replica.antichains.applied(key) for key, _, _ in batch.values
             }
         if batch.edited or batch.renewed:
-            old_disks = self.standing.old_disks
-            old_disks.before_changing(batch.values, batch.edited, batch.renewed)
+            self.old_disks.before_changing(batch.values, batch.edited, batch.renewed)
         dating = None
         if batch.first_us is not None:
             derived = batch.edited | batch.renewed.keys()

@@ -98,7 +98,7 @@ class LongBatches:
         """Create the versions of a long step's writes, ready to be applied."""
         batch, values = edits.batch, edits.values
         replica, committer = self._replica, self._committer
-        old_disks = self._batch_writer.standing.old_disks
+        old_disks = self._batch_writer.old_disks
         for key, _, _ in () if step.snapshot.had_all else values:
             await step.wait_for_time()
             versions.follow(key)
