@@ -90,6 +90,34 @@ class RankTests(SideCase):
             self.assertEqual(self.ranks(), [0, 0, 0, 0])
 
 
+class ProxyMajorityTests(SideCase):
+    """Five nodes, of which only two are replicas."""
+
+    def setUp(self) -> None:
+        self.start(5, k=2)
+        self.cluster.advance(3)
+        self.connect(0).ask("SET", "session", "ann")
+
+    def test_a_majority_without_data_ranks_last(self) -> None:
+        self.split("01", "234")
+        self.assertIsNone(self.connect(2).ask("GET", "session", limit_s=15))
+        self.assertEqual(self.ranks(), [0, 0, 6, 6, 6])
+        self.assertEqual(self.rivalled(), [False, False, True, True, True])
+        self.simulation.injector.heal()
+        self.cluster.advance(6)
+        self.assertEqual(self.ranks(), [0] * 5)
+
+    def test_a_majority_that_has_copied_the_data(self) -> None:
+        """Node 2 is a replica while node 0 is away."""
+        self.cluster.kill(self.names[0])
+        self.cluster.advance(8)
+        self.split("01", "234")
+        self.cluster.start(self.names[:1], view=self.names)
+        self.cluster.advance(8)
+        self.assertEqual(self.connect(2).ask("GET", "session"), b"ann")
+        self.assertEqual([self.node(at).side.rank for at in range(5)], [1, 1, 0, 0, 0])
+
+
 class SiteTests(SideCase):
     """Three nodes at one site, and two at another."""
 

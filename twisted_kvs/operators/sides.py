@@ -12,6 +12,9 @@ Node 2 cannot simply refuse clients: the other nodes may be dead, or its clients
 cut off with it.  Only a client can find that out.  So the node tells it the rank of its
 side (``core/cluster/sides.py``), and the client uses the best side that it reaches.
 
+A majority may consist of proxies, and so have no data.  It then ranks last, and the
+side with the replicas is the main side.
+
 A balancer learns the rank from ``web/operators/health_api.py``, and the Python client
 from ``web/port/connections.py``.  Redis clients compare no ranks, so
 ``resp/topology/fallback.py`` sends them away to look.
@@ -30,6 +33,8 @@ from attrs import define
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.cluster.sides import MAIN, side_rank
+from twisted_kvs.core.messages.peer import Standing
+from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.runtime.environment import Runtime
@@ -42,6 +47,7 @@ class Side:
     _runtime: Runtime
     _members: Members
     _replica_set: ReplicaSet
+    _standing: OwnStanding
     _primary_order: PrimaryOrder
 
     def __attrs_post_init__(self) -> None:
@@ -55,7 +61,7 @@ class Side:
         members = self._members
         side = set(filter(members.reaches, members.alive()))
         missing = members.peers - side
-        rank = self._rank_of(side) if missing else MAIN
+        rank = self._own_rank(side, missing) if missing else MAIN
         if rank == MAIN and self.rank != MAIN and self._has_second_primary(side):
             return
         self.rank = rank
@@ -63,6 +69,14 @@ class Side:
             self.rivalled_since = None
         elif self.rivalled_since is None:
             self.rivalled_since = self._runtime.now()
+
+    def _own_rank(self, side: Collection[Name], missing: Collection[Name]) -> int:
+        if self._has_only_data(side, missing):
+            return MAIN
+        rank, last = self._rank_of(side), self._rank_of(())
+        # A whole site keeps its clients: they use no other node.
+        is_rivalled = rank == MAIN and self._rank_of(missing) < last
+        return last if is_rivalled and self._has_only_data(missing, side) else rank
 
     def _rank_of(self, side: Collection[Name]) -> int:
         members = self._members
@@ -72,6 +86,17 @@ class Side:
             # A member that was never heard has no known site, and may be at this one.
             local = [n for n in order if members.site_of(n) in ("", sites.own)]
         return side_rank(side, order, local=local)
+
+    def _has_only_data(self, side: Collection[Name], others: Collection[Name]) -> bool:
+        """Whether a side has the first K members, and no other has caught up."""
+        has_first = all(name in side for name in self._members.first)
+        return has_first and not any(map(self._may_serve, others))
+
+    def _may_serve(self, name: Name) -> bool:
+        if name == self._members.me:
+            return self._standing.serves
+        peer = self._replica_set.of(name)
+        return peer.release is None or peer.standing is Standing.SERVING
 
     def may_run(self, name: Name) -> bool:
         """Whether a peer has neither announced its stop, nor closed its port."""

@@ -59,7 +59,11 @@ class OperatorParts(Parts):
         )
         self.first_contact = FirstContact(runtime, members, replication.primary_order)
         self.side = Side(
-            runtime, members, replication.replica_set, replication.primary_order
+            runtime,
+            members,
+            replication.replica_set,
+            replication.standing,
+            replication.primary_order,
         )
         self.peer_status = PeerStatus(
             runtime, members, replication.replica_set, replica
