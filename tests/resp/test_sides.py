@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from tests.selection import slow
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.resp.port import RedisPort
 from twisted_kvs.simulation.world.redis_client import (
@@ -100,6 +101,7 @@ class QuestionTests(CutCase):
         self.assertGreater(last[b"10.1.0.1"], last[b"10.1.0.0"] + 10)
 
 
+@slow
 class MoveTests(CutCase):
     """Connections that were open before the partition."""
 
