@@ -19,12 +19,13 @@ from twisted_kvs.links.calls.mirrors import (
 )
 from twisted_kvs.links.calls.queues import Accept
 from twisted_kvs.links.calls.reports import Report
+from twisted_kvs.links.clock_offset import ClockOffset
 from twisted_kvs.runtime.turn_budget import TurnBudget
 
 from . import dispatch
 from .feeds import Pages, ReadAhead
 from .mirrors import MirrorEnd
-from .office_time import ClockOffset, moved
+from .office_time import moved
 from .pauses import unpaused
 from .reports import LinkReports
 from .setups import unless_dropped

@@ -17,7 +17,6 @@ of keys and fields in its calls and answers, by the offset that the link measure
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Any, TypeVar, cast
 
 import msgspec
@@ -41,14 +40,6 @@ from twisted_kvs.web.messages.kinds import parse_time
 _Message = TypeVar("_Message")
 _decode_fields = msgspec.json.Decoder(dict[str, Raw]).decode
 _decode_times = msgspec.json.Decoder(str | dict[str, str]).decode
-
-
-@dataclass(eq=False)
-class ClockOffset:
-    """What a link tells the shop's end about its clock."""
-
-    ahead_us: int = 0
-    """How far the clock of this end is ahead of that of head office."""
 
 
 def moved_time(expires: int, by_us: int) -> int:

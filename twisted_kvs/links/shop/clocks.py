@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from twisted_kvs.links.ends.office_time import ClockOffset
+from twisted_kvs.links.clock_offset import ClockOffset
 
 SKEW_S = 5.0
 """A smaller difference or jump is ignored: it changes a key's life no more than the

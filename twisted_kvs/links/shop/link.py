@@ -62,7 +62,7 @@ from twisted_kvs.links.calls.reports import (
     Setup,
     State,
 )
-from twisted_kvs.links.ends.office_time import ClockOffset
+from twisted_kvs.links.clock_offset import ClockOffset
 from twisted_kvs.links.fleet.follower import Follower, Router
 from twisted_kvs.links.status import OTHER_MACHINE, SHARED_FILE, WAITS_FOR_TURN
 

@@ -23,10 +23,10 @@ from dataclasses import replace
 from twisted_kvs.core.causality import VersionVector, covers, including, join, leq
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica.crdt_editor import CrdtEditor
-from twisted_kvs.core.replica.operations.slow_clocks import above_replaced
 from twisted_kvs.core.replica.outcomes import Minted, Stage
 from twisted_kvs.core.replica.records.writers import Writer
 from twisted_kvs.core.replica.replica import Replica, new_version
+from twisted_kvs.core.replica.slow_clocks import above_replaced
 from twisted_kvs.core.values import merges
 from twisted_kvs.core.versions import Version, shown_among
 
