@@ -8,6 +8,7 @@ from tests.protocol.written import play
 from tests.requests.write.change_case import (
     BATCH,
     DELETE,
+    NO_VALUE,
     PUT,
     ChangeCase,
     fields,
@@ -208,6 +209,22 @@ class HealthyDeleteTests(BothPortsCase):
         self.cluster.advance(1)
         self.assertEqual(told(listener), ["other set"])
 
+    def test_blocked_clients_keep_their_turn(self) -> None:
+        """The request of the delete first serves those for whom a push had no time."""
+        self.cluster.advance(1)
+        workers = [self.connect(0) for _ in range(400)]
+        for worker in workers:
+            worker.send("BLPOP", "q", 0)
+        self.cluster.advance(0.7)
+        self.lines[0].send("RPUSH", "q", *range(len(workers)))
+        deleters = self.lines[1], self.connect(0)
+        for line in deleters:
+            line.send("DEL", "k")
+        self.cluster.advance(0.2)
+        self.assertEqual([line.received() for line in deleters], [[0], [0]])
+        for number, worker in enumerate(workers):
+            self.assertEqual(worker.received(), [[b"q", b"%d" % number]])
+
     def test_a_silent_member_delays_one_delete(self) -> None:
         self.simulation.injector.cut_off(2)
         began = self.cluster.clock.seconds()
@@ -292,6 +309,20 @@ class DistantPutTests(SitesCase):
         self.assertEqual(self.lines[0].ask("DEL", "k"), 0)
         self.cluster.advance(2)
         self.assertEqual([line.ask("GET", "k") for line in self.lines], [None] * 3)
+
+    def test_no_wait_for_a_member_that_is_too_far(self) -> None:
+        """Its answer would come too late, and the commit needs the time."""
+        self.spread("aabb", 400, local_keys=())
+        for node in self.nodes():
+            process = self.cluster.process(node)
+            assert process is not None
+            process.disk.delay_s = 0.1, 0.1
+        for at in 2, 3:
+            node, write = self.node(at), Write(f"k{at}", b"1", NO_VALUE)
+            answer = Answers(node).change(
+                PUT, (write,), node.payloads.decode(""), RequestOptions()
+            )
+            self.assertEqual(self.cluster.wait(answer).status, 201)
 
     def test_the_checker_judges_a_condition(self) -> None:
         sites = Sites("abb", 140, False)

@@ -102,6 +102,9 @@ class FinishedWrites:
         # Allow two round trips: a pull that is under way comes first.
         limit_s = settings.ask_tried_s + 2 * self._members.sites.longest_delay_s(names)
         limit_s = min(limit_s, request.limit - 2 * settings.answer_reserve_s - began)
+        # Leave the time to the commit if a member's answer would come too late anyway.
+        round_trip_s = self._members.sites.round_trip_s
+        names = [name for name in names if round_trip_s(name) < limit_s]
         self._renewed_at = began
 
         def end(_: object) -> None:
