@@ -29,9 +29,9 @@ class WatchedAbsenceTests(RedisCase):
         self.rival.ask("MSET", *[word for key in keys for word in (key, "v")])
         self.assertEqual(self.rival.ask("DEL", *keys), len(keys))
 
-    def compact(self, at: int = 0) -> None:
+    def compact(self) -> None:
         self.cluster.advance(COMPACTED_S)
-        self.assertEqual(self.node(at).replica.antichains.durable("k"), ())
+        self.assertEqual(self.node(0).replica.antichains.durable("k"), ())
 
     def test_deleted(self) -> None:
         """EXEC fails, whether the key is sealed alone or in bulk, and only once."""
@@ -106,14 +106,23 @@ class WatchedAbsenceTests(RedisCase):
         self.assertFalse(self.commits())
 
     def test_replica_that_was_away(self) -> None:
-        """It gets only the seal, in a delta of many parts."""
+        """It gets the seals in a delta of many parts, and later judges the EXEC."""
         self.start(3, delta_part_versions_max=2)
         self.cluster.advance(2)
-        self.line, self.rival = self.connect(0), self.connect(1)
+        injector = self.simulation.injector
+        self.line, self.rival = self.connect(2), self.connect(1)
         self.line.ask("WATCH", "k")
-        self.simulation.injector.partition(0b001)
-        self.cluster.advance(5)
+        self.pause("compaction", self.node(2))
+        resume = self.pause("compaction", self.node(0), self.node(1))
         self.come_and_go("k", *"abcdef")
-        self.simulation.injector.heal()
-        self.compact()
+        self.cluster.advance(4)
+        injector.partition(0b100)
+        resume()
+        self.cluster.advance(10)
+        self.assertTrue(self.node(0).replica.antichains.durable("k")[0].is_seal)
+        injector.heal()
+        self.cluster.advance(COMPACTED_S)
+        for at in 0, 1:
+            injector.kill(at, True)
+        self.cluster.advance(5)
         self.assertFalse(self.commits())
