@@ -129,6 +129,15 @@ class DocketTests(JobCase):
         votes = [mark.get(version.actor, 0) >= version.counter for mark in marks]
         self.assertGreaterEqual(sum(votes), 2)
 
+    def test_common_names_are_no_signature(self) -> None:
+        """Another program may have workers, runs or a stream under one prefix."""
+        self.begin()
+        for marker in "ci:workers", "ci:stream":
+            self.lines[1].ask("EVAL", "return 1", 2, marker, "ci:runs:42")
+        self.cluster.advance(1)
+        self.cut()
+        self.assertEqual(self.lines[2].ask("INCR", "ci:n", limit_s=WAIT_S), 1)
+
     def test_other_programs_go_on(self) -> None:
         """Exempt keys need no majority, and the status warns of nothing."""
         self.begin(exempt_keys=("docket:*", "court:*"))

@@ -73,7 +73,7 @@ MUTATIONS = (
     Mutation(
         "R53",
         "Docket needs a majority only under its default prefix",
-        "for signature in DOCKET, BULL:",
+        "for signature in *DOCKET, BULL:",
         "for signature in (BULL,):",
         f"{JOBS}DocketTests.test_first_used_in_a_partition",
     ),

@@ -80,9 +80,16 @@ BULL = Signature(
 )
 """Bull and BullMQ; the prefix is that of one queue."""
 BULL_COUNTER = "id"
-DOCKET = Signature(
-    markers=(":stream", ":workers"),
-    companions=("runs:", "stream-id:", "worker-tasks:", "task-workers:"),
-    companions_min=1,
+DOCKET = (
+    Signature(
+        markers=(":stream",),
+        companions=("runs:", "stream-id:", "known:", "queue"),
+        companions_min=2,
+    ),
+    Signature(
+        markers=(":workers",),
+        companions=("worker-tasks:", "task-workers:"),
+        companions_min=1,
+    ),
 )
-"""Docket, also in Prefect."""
+"""Docket, also in Prefect: when it schedules a task, and a worker's heartbeat."""

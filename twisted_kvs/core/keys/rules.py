@@ -195,7 +195,7 @@ class KeyRules:
         """
         if not self._knows_jobs or len(keys) < 2:
             return None
-        for signature in DOCKET, BULL:
+        for signature in *DOCKET, BULL:
             prefix = signature.find(keys)
             if prefix is None or (may_write and not may_write(prefix)):
                 continue
