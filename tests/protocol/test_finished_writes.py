@@ -125,6 +125,16 @@ class LaterDeleteTests(BothPortsCase):
         expected = Write("c", b"2", (results[2]["etag"],))
         self.assertEqual(self.ask(1, PUT, expected).status, 200)
 
+    def test_a_put_after_a_404_needs_no_payload(self) -> None:
+        """The body of a 404 has none, and the deleting node's clock may be ahead."""
+        self.simulation.injector.skew(1, 1)
+        keys = [f"k{number}" for number in range(6)]
+        for key in keys:
+            self.assertEqual(self.ask(1, DELETE, Write(key)).status, 404)
+            self.assertEqual(self.ask(2, PUT, Write(key, b'"new"')).status, 201)
+        self.cluster.advance(3)
+        self.assertEqual(self.everywhere("MGET", *keys), [[b"new"] * 6] * 4)
+
     def test_a_later_write_beats_the_tombstone(self) -> None:
         self.simulation.injector.cut_off(0)
         self.assertEqual(self.lines[0].ask("DEL", "k"), 0)

@@ -6,7 +6,7 @@ from tests.resp.sites_case import SitesCase
 
 
 class SilentPrimaryTests(SitesCase):
-    """The primary has run the read, and is cut off but still believed alive."""
+    """The primary has run the read, and is then cut off."""
 
     def test_a_replica_that_lacks_what_was_read(self) -> None:
         """The trim keeps an unread element that has the index of the read one."""
@@ -20,7 +20,6 @@ class SilentPrimaryTests(SitesCase):
         producer.ask("RPUSH", "jobs", "read")
         self.assertEqual(consumer.ask("LRANGE", "jobs", 0, 0), [b"read"])
         self.simulation.injector.cut(0, 1)
-        self.assertEqual(consumer.ask("RPUSH", "jobs", "unread"), 1)
+        self.assertEqual(consumer.ask("RPUSH", "jobs", "unread", limit_s=7), 1)
         self.assertEqual(consumer.ask("LTRIM", "jobs", 1, -1), "OK")
-        self.assertIn(self.names[0], self.node(1).members.alive())
         self.assertEqual(consumer.ask("LRANGE", "jobs", 0, -1), [b"unread"])

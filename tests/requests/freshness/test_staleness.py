@@ -33,7 +33,7 @@ class SlowPullTests(SynchronousTestCase):
             staleness_wait_s=1, answer_reserve_s=0, connect_s=1, busy_wait_s=0
         )
         runtime = Fake(clock=clock, now=clock.seconds, settings=settings, wall_us=int)
-        runtime.moment = lambda _: Moment(0, 0)
+        runtime.moment = lambda *_: Moment(0, 0)
         members = Fake(sites=Fake(longest_delay_s=lambda _: 0))
         staleness_bound = StalenessBound(
             runtime, members, Fake(), Fake(), pulls=Fake(pull=pull)

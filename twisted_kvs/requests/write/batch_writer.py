@@ -176,7 +176,8 @@ class BatchWriter:
                 list_reads=accepted.list_reads,
             )
             request = accepted.request
-            if request.options.copies > copies or (is_large and request.transfer_s):
+            is_short = request.options.copies > copies or accepted.blind_deletes
+            if is_short or (is_large and request.transfer_s):
                 self.in_flight.run(self._answer_later(accepted, outcome, last))
             else:
                 accepted.result.callback(outcome)
@@ -184,7 +185,12 @@ class BatchWriter:
     async def _answer_later(
         self, accepted: Accepted, outcome: WriteOutcome, last: Minted
     ) -> None:
-        copies = await self.pending_acks.copies(accepted.request, last.version.dot)
+        # The body of a 404 has no payload.  So the client's next write replaces the
+        # tombstone of a missing key only at a replica that has it.
+        is_blind = accepted.blind_deletes > 0
+        copies = await self.pending_acks.copies(
+            accepted.request, last.version.dot, briefly_all=is_blind
+        )
         fresh = outcome.fresh and self.standing.is_write_fresh(was_fresh=True)
         accepted.result.callback(replace(outcome, copies=copies, fresh=fresh))
 
