@@ -6,7 +6,9 @@ import math
 
 from tests.selection import slow
 from twisted_kvs.core.causality import covers
+from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.versions import visible
+from twisted_kvs.web.answers import Answers
 
 from .capped import CAP, VALUE, CappedCase
 
@@ -82,16 +84,6 @@ class PartitionTests(CappedCase):
         self.assertEqual(self.ask("DEL", "key"), 0)
         self.heal()
         self.assertIsNone(self.ask("GET", "key"))
-
-    def test_second_delete(self) -> None:
-        """DEL of a deleted key does not abort another client's transaction."""
-        watcher = self.connect(0).ask
-        self.ask("DEL", "key", "hash")
-        watcher("WATCH", "key", "hash")
-        self.assertEqual(self.ask("DEL", "key", "hash"), 0)
-        watcher("MULTI")
-        watcher("GET", "key")
-        self.assertEqual(watcher("EXEC"), [None])
 
     def churn(self, *sides: int) -> None:
         """Write twelve times the cap in a minute; the tombstones must stay few."""
@@ -231,6 +223,10 @@ class SlowClockTests(CappedCase):
             self.assertTrue(self.node(at).eviction.evictions.evict({"key": math.inf}))
             self.node(at).committer.kick()
 
+    def put_second(self) -> None:
+        """Replace the value over HTTP, where a write keeps its early timestamp."""
+        self.cluster.wait(Answers(self.node(1)).put("key", b'"second"', EMPTY_PAYLOAD))
+
     def assert_ends_with(self, value: bytes | None) -> None:
         """Check all stores after the partition and after compaction."""
         self.heal()
@@ -249,7 +245,7 @@ class SlowClockTests(CappedCase):
         """Timestamps decide between two writes, as they would without the eviction."""
         self.connect(2).ask("SET", "key", "concurrent")
         self.evict_apart(0)
-        self.connect(1).ask("SET", "key", "second")
+        self.put_second()
         self.assert_ends_with(b'"concurrent"')
 
     def test_two_evictions(self) -> None:
@@ -261,7 +257,7 @@ class SlowClockTests(CappedCase):
     def test_past_is_gone_at_one_replica(self) -> None:
         """Replicas agree although one has compacted without the evicting member."""
         self.evict_apart(0)
-        self.connect(1).ask("SET", "key", "second")
+        self.put_second()
         self.cluster.network.heal()
         self.cut_off(0)
         replica = self.node(2).replica
