@@ -9,6 +9,7 @@ from tests.selection import slow
 from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.commands import meter, steps
 from twisted_kvs.core.formats.protocol import PROTOCOL_MIN
+from twisted_kvs.core.keys.globs import PATTERN_BYTES_MAX
 from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.simulation.world.redis_client import (
     RefusedCommand,
@@ -187,6 +188,15 @@ class ListingTests(OneNodeCase):
         self.assert_refused(cursor, "does not know the cursor")
         self.assert_refused(count, "syntax error")
         self.assertEqual((first, last), (1, 2))
+
+    def test_a_pattern_that_is_too_long(self) -> None:
+        """Only the listing fails."""
+        pattern = "x" * (PATTERN_BYTES_MAX + 1)
+        for listing in f"KEYS {pattern}", f"SCAN 0 MATCH {pattern}":
+            replies = self.transact("SET n 1", listing, "INCR n")
+            self.assertIsInstance(replies, list)
+            self.assert_refused(replies[1], "the limit for patterns")
+            self.assertEqual(replies[::2], ["OK", 2])
 
     def test_cursors(self) -> None:
         """A SCAN goes on inside and outside of transactions, a page at a time."""
