@@ -51,6 +51,17 @@ class RepeatedPushTests(SecondTryCase):
         self.restart()
         self.assert_list(b"job")
 
+    def test_the_key_was_a_hash_whose_field_had_expired(self) -> None:
+        line = self.lines[PROXY]
+        line.ask("HSET", "q", "a", "1", "b", "2")
+        line.ask("HPEXPIRE", "q", "10", "FIELDS", "1", "a")
+        self.cluster.advance(0.02)
+        line.ask("HDEL", "q", "b")
+        self.first_try("RPUSH q job")
+        self.assertEqual(self.crash(), [1])
+        self.restart()
+        self.assert_list(b"job")
+
     def test_pushes_before_the_first_try_returns(self) -> None:
         self.first_try("RPUSH q a")
         self.crash()
