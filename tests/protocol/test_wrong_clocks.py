@@ -198,6 +198,58 @@ class ReplacedValueTests(WrongClockCase):
 
 
 @slow
+class ReplacedCounterTests(WrongClockCase):
+    """A clock was ahead.  Then both sides of a partition replace a counter."""
+
+    def count_from_the_future(self, key: str) -> None:
+        self.injector.skew(0, HOURS_S)
+        self.ask(0, f"SET {key} 5")
+        self.injector.skew(0, 0)
+        self.cluster.advance(0.01)
+        self.ask(0, f"INCR {key}")
+
+    def split(self) -> None:
+        self.cluster.advance(1)
+        self.injector.partition(0b100)
+        self.cluster.advance(6)
+
+    def assert_later_set_wins(self, *keys: str) -> None:
+        self.cluster.advance(0.1)
+        for key in keys:
+            self.ask(2, f"SET {key} right")
+        self.heal()
+        shown = [self.ask(at, f"GET {key}") for key in keys for at in range(3)]
+        self.assertEqual(shown, [b"right"] * len(shown))
+
+    def test_the_later_set_wins(self) -> None:
+        for key in "abc":
+            self.count_from_the_future(key)
+        self.split()
+        for command in "DEL a", "SET b zzz", "SET c first", "SET c second":
+            self.ask(0, command)
+        self.assert_later_set_wins(*"abc")
+
+    def test_the_later_delete_wins(self) -> None:
+        self.count_from_the_future("n")
+        self.split()
+        self.ask(0, "SET n first"), self.ask(0, "SET n second")
+        self.cluster.advance(0.1)
+        self.ask(2, "DEL n")
+        self.heal()
+        self.assertEqual([self.ask(at, "GET n") for at in range(3)], [None] * 3)
+
+    def test_a_delete_goes_by_the_corrected_clock(self) -> None:
+        """The stamps of the deleting process are still ahead."""
+        self.injector.skew(0, HOURS_S)
+        self.ask(0, "INCR other")
+        self.injector.skew(0, 0)
+        self.ask(0, "INCR n")
+        self.split()
+        self.ask(0, "DEL n")
+        self.assert_later_set_wins("n")
+
+
+@slow
 class HttpTests(ChangeCase):
     """A PUT at a replica whose clock is behind."""
 

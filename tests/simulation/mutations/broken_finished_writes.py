@@ -7,6 +7,7 @@ from tests.simulation.mutations.mutation import History, Mutation
 _TESTS = "tests.protocol.test_finished_writes."
 _LATER, _PUTS = _TESTS + "LaterDeleteTests.", _TESTS + "FinishedPutTests."
 _OLD_VALUES = "tests.protocol.test_sick_disks.OldValueTests."
+_CLOCKS = "tests.protocol.test_wrong_clocks.ReplacedCounterTests."
 _TABLES = "tests.resp.test_crdts.ConflictTests.test_each_row"
 
 MUTATIONS = (
@@ -86,6 +87,34 @@ MUTATIONS = (
         "is_plain = content is None or _is_plain(content)",
         "is_plain = False",
         _TABLES,
+    ),
+    Mutation(
+        "R33",
+        "a SET or DEL is dated after the plain values that its CRDT has seen",
+        "at_us = min(history.seen[self.writer], self._latest_us)",
+        "at_us = max(history.seen[self.writer], history.seen.get(PLAIN, 0) + 1)",
+        _CLOCKS + "test_the_later_set_wins",
+    ),
+    Mutation(
+        "R33",
+        "a SET or DEL does not compete after a plain value from the future",
+        "for shared in PLAIN, LAGGING:",
+        "for shared in (PLAIN,):",
+        _CLOCKS + "test_the_later_delete_wins",
+    ),
+    Mutation(
+        "R33",
+        "a DEL competes with a stamp that is far ahead of its clock",
+        "now_us if stamp > now_us + CLOCK_SLACK_US else NEVER",
+        "NEVER",
+        _CLOCKS + "test_a_delete_goes_by_the_corrected_clock",
+    ),
+    Mutation(
+        "R33",
+        "a SET or DEL competes with a stamp that many writers have raised",
+        "if now_us <= lowest:",
+        "if False:",
+        "tests.core.crdt.test_replacing.ReplacingTests.test_after_many_writers",
     ),
     Mutation(
         "R14",

@@ -34,6 +34,7 @@ from twisted_kvs.core.crdt.field_ttls import expiries_of, read_only
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.values import EMPTIED
 from twisted_kvs.core.versions import (
+    CLOCK_SLACK_US,
     Antichain,
     Version,
     has_crdt,
@@ -409,6 +410,8 @@ class CrdtChecks:
         """Return whether a CRDT may have dropped the history of some writers."""
         writers: set[object] = set()
         for write in writes:
+            if (model := self._models.get(write.dot)) and model.replaces:
+                writers.update(["plain", "lagging"] if model.lags else ["plain"])
             if is_plain(write):
                 # All plain values together count as one writer.  Each of their distinct
                 # expiry times counts as another.
@@ -515,11 +518,21 @@ class CrdtChecks:
         return {
             effect
             for effect in effects
-            if effect.is_set and effect.origin.dot in self._models
+            if effect.is_set and (earlier := self._models.get(effect.origin.dot))
             for later in siblings
             if later.ends_replaced and effect not in later.live
-            if later.write.ts > self._models[effect.origin.dot].cluster_us + TIE_US
+            if later.write.ts > earlier.cluster_us + TIE_US
+            if not (earlier.lags or self._may_not_compete(earlier, later))
         }
+
+    def _may_not_compete(self, *models: ModelVersion) -> bool:
+        """Return whether a CRDT is dated before stamps that its value may prune."""
+        return any(
+            not is_plain(model.write)
+            and model.write.ts < model.cluster_us
+            and self._has_many_writers(old.write for old in model.sources)
+            for model in models
+        )
 
     def _recounted(
         self, known: Sequence[ModelVersion], live: set[Effect]
@@ -617,8 +630,9 @@ class CrdtChecks:
         for model in plain:
             for effect in values - model.live:
                 if not is_plain(model.write):
-                    # Its stamp is above those of the earlier writes of any clock.
-                    if effect.origin.ts <= model.cluster_us + TIE_US:
+                    # Its stamp may be a little ahead of its clock.
+                    at_us = min(model.cluster_us, model.write.ts + CLOCK_SLACK_US)
+                    if effect.origin.ts <= at_us + TIE_US:
                         lost.add(effect)
                 elif effect.origin.ts <= model.write.ts:
                     lost.add(effect)

@@ -141,6 +141,18 @@ class ModelVersion:
     def live(self) -> set[Effect]:
         return self.added - self.removed
 
+    @property
+    def lags(self) -> bool:
+        """
+        Whether it is a CRDT that may be dated before a SET or DEL which it has seen.  A
+        later delete that is dated after that one does not remove its string.
+        """
+        return not is_plain(self.write) and any(
+            max(old.write.ts, old.latest_us) >= self.write.ts
+            for old in self.sources
+            if old.replaces or is_plain(old.write)
+        )
+
     def include(self, other: ModelVersion) -> None:
         """Add all that another version has seen."""
         self.added |= other.added
