@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from tests.selection import slow
 from tests.storage.commits import A, B, C, fields, hash_of, tombstone, version
 from twisted_kvs.core.causality import Actor
-from twisted_kvs.core.crdt.contents import ONLY, Content, ValueKind
+from twisted_kvs.core.crdt.contents import ONLY, ValueKind
 from twisted_kvs.core.keys.rows import rows_of
 from twisted_kvs.core.messages.requests import Selection
 from twisted_kvs.core.queries import listing
@@ -197,10 +197,12 @@ class HidingTests(HidingCase):
             draft.state.history.strict_ttl = False
             if len(seen) > 1:
                 draft.expire(due)
+            elif text:
+                # An older release gave a SET the tag of its process.
+                draft.put({ONLY: text})
+                draft.expire(0)
             else:
-                draft.replace(
-                    Content(ValueKind.STRING, {ONLY: text}) if text else None, 0
-                )
+                draft.replace(None, 0)
             return Version(actor, n, "k", draft.close(), ts, {}, draft.state.expires)
 
         old, new = edit(A, 1, b'"old"'), edit(B, 5, b'"new"')
