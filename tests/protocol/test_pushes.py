@@ -107,7 +107,7 @@ class RepeatedPushTests(SecondTryCase):
         self.first_try("LMOVE waiting q LEFT RIGHT")
         self.cluster.pause(self.process(PROXY))
         self.crash(wait_s=1)
-        self.lines[self.other].ask("LPUSH", "waiting", "c")
+        self.lines[self.other].ask("LPUSH", "waiting", "c", limit_s=4)
         self.cluster.resume(self.process(PROXY))
         self.cluster.advance(4)
         self.assertEqual(self.lines[PROXY].received(), [b"c"])

@@ -61,13 +61,19 @@ class SimulatedRedisClient:
             self.transport.clear()
             self._offset = 0
 
-    def ask(self, *args: str | bytes | int, limit_s: float = 1.5) -> object:
+    def ask(self, *args: str | bytes | int, limit_s: float | None = None) -> object:
         """Send a command and wait for its reply; an error is returned, not raised."""
         self.send(*args)
         return self.answer(limit_s=limit_s)
 
-    def answer(self, *, limit_s: float = 1.5) -> object:
-        """Let time pass until a reply comes.  Exactly one must, within ``limit_s``."""
+    def answer(self, *, limit_s: float | None = None) -> object:
+        """
+        Let time pass until a reply comes.  Exactly one must, within ``limit_s``.
+
+        :param limit_s: by default 1.5 s, or the time of a failover if a line is cut.
+        """
+        if limit_s is None:
+            limit_s = 8.0 if self._cluster.network.faults.cuts else 1.5
         replies: list[object] = []
 
         def has_reply() -> bool:
