@@ -69,13 +69,15 @@ class RuleTests(SynchronousTestCase):
         """A prefix beyond the limit still needs a majority for its scripts."""
         rules = rules_of(PatternSettings())
         for number in range(2 * FOUND_MAX):
-            job = rules.recognize([f"d{number}:stream", f"d{number}:runs:a"], None)
+            keys = [f"d{number}:{name}" for name in ("stream", "runs:a", "queue")]
+            job = rules.recognize(keys, None)
             self.assertEqual(job, (MAJORITY, None))
         self.assertEqual(len(rules.found), FOUND_MAX)
         self.assertFalse(rules.agrees_with(rules.patterns_mark, rules.rules_mark, ()))
 
     def test_a_token_changes_no_rules_of_other_keys(self) -> None:
-        rules, keys = rules_of(PatternSettings()), ["app:stream", "app:runs:a"]
+        rules = rules_of(PatternSettings())
+        keys = ["app:stream", "app:runs:a", "app:queue"]
         for rights, prefix, wanted in (
             ({"read"}, "", ORDERED),
             ({"write"}, "app:runs", ORDERED),

@@ -144,6 +144,8 @@ class HeadTests(PagesCase):
         """
         self.begin()
         self.ask("HSET", "k", *range(20))
+        for name in self.names:
+            self.cluster.set_skew(name, 1)  # A clock that stands still is wrong.
         now_us = self.cluster.wall_us(self.names[0])
         self.patch(self.cluster, "wall_us", lambda _: now_us)
         heads = set()

@@ -57,6 +57,8 @@ class WallClock:
 
     def now_us(self) -> int:
         """Return the time that TTLs go by, in microseconds since the epoch."""
+        if not self._offsets and not self.ahead_us:
+            return self.own_us()  # Without peers there is nothing to compare.
         own_us, steady_us = self.own_us(), self._now() * 1e6
         offset_us = own_us - steady_us
         if self._least_us - CLOCK_SLACK_US < offset_us < self._most_us + CLOCK_SLACK_US:

@@ -13,17 +13,11 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
-from itertools import count
 from statistics import median
-
-import redis
-from redis.backoff import NoBackoff
-from redis.retry import Retry
 
 from tests.process.asking import ask, status
 from tests.process.harness import NodeProcess, free_names, start_all, wait_until
-from tests.process.redis_servers import REPLY_S, Address, RedisServersCase
+from tests.process.redis_servers import RedisServersCase
 from tests.process.timing import PATIENCE_S
 
 from .case import WorstCase, number_wanted
@@ -33,47 +27,13 @@ KILLS = number_wanted("KVS_PRIMARY_KILLS", 20)
 TAKES_OVER = "is now the primary"
 
 
-def connect(at: Address) -> redis.Redis:
-    """Return a client that sends no command twice."""
-    return redis.Redis(
-        *at, retry=Retry(NoBackoff(), 0), socket_timeout=REPLY_S, decode_responses=True
-    )
-
-
-@dataclass
-class Writer:
-    """A client at one node, which sets, pushes and counts in turn."""
-
-    name: str
-    client: redis.Redis
-    sent: Counter[str] = field(default_factory=Counter)
-    acknowledged: dict[str, set[str]] = field(default_factory=dict)
-    """The unique words of the commands that have got their reply, by command."""
-    answered_at: float = 0.0
-    """When the last acknowledged command was sent."""
-
-    def run(self, stop: threading.Event) -> None:
-        for number in count():
-            word = f"{self.name}/{number}"
-            for command in ("SET", word, 1), ("RPUSH", "q", word), ("INCR", "n"):
-                self.sent[command[0]] += 1
-                sent_at = time.monotonic()
-                try:
-                    self.client.execute_command(*command)
-                except redis.RedisError:
-                    time.sleep(0.05)
-                else:
-                    self.acknowledged.setdefault(command[0], set()).add(word)
-                    self.answered_at = sent_at
-            if stop.wait(0.005):
-                return
-
-
 class SickPrimaryTests(WorstCase, RedisServersCase):
     """Three replicas and a proxy."""
 
     def setUp(self) -> None:
         super().setUp()
+        from .writers import Writer, connect
+
         self.chance = random.Random(1)
         self.names = free_names(4)
         self.ports = self.start_nodes(self.names)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from twisted_kvs.requests.write.deletes import Deletes
 from twisted_kvs.simulation.histories import BRISK
 from twisted_kvs.simulation.knobs import turned
 from twisted_kvs.simulation.simulation import Simulation
@@ -14,6 +15,7 @@ class ExpiredValueTests(SynchronousTestCase):
 
     def test_a_delete_finds_nothing(self) -> None:
         """The payload of its 404 covers the value, and no later write of the key."""
+        self.patch(Deletes, "is_blind", lambda *_: False)  # It writes no tombstone.
         with turned((("core.gc.bulk_seals.BULK_KEYS_MIN", 1),), BRISK) as settings:
             simulation = Simulation(settings, nodes=2, k=2, keys=1)
             simulation.clients.put_with_ttl(0, 0, 0, 1)

@@ -15,6 +15,7 @@ from twisted_kvs.core.replica import replica
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.requests.write.deletes import Deletes
 from twisted_kvs.runtime.environment import Moment, Runtime
 from twisted_kvs.simulation.checks.crdts import COUNTER, HASH
 from twisted_kvs.simulation.checks.stability import StabilityChecks
@@ -36,6 +37,7 @@ class WrongAnswerTests(ExcuseCase):
         """
         The checker reports a delete that finds nothing although the node has a value.
         """
+        self.patch(Deletes, "is_blind", lambda *_: False)  # It writes no tombstone.
         self.patch(replica, "visible", lambda *_, **__: None)
         with self.caught("sessions", "a delete has found nothing"):
             self.clients.delete(0, 0, 0)
