@@ -183,6 +183,22 @@ class ReplacedValueTests(WrongClockCase):
         shown = self.play(["SET n 5"], "INCR n", first_s=HOURS_S, then_s=0)
         self.assertEqual(shown, b"6")
 
+    def test_the_later_of_two_that_replace_such_a_number(self) -> None:
+        for early, late in (0, 2), (2, 0):
+            for command, shown in ("SET n 2", b"2"), ("DEL n", None):
+                self.setUp()
+                self.injector.skew(0, HOURS_S)
+                self.ask(0, "SET n 100")
+                self.injector.skew(0, 0)
+                self.cluster.advance(1)
+                self.injector.partition(0b100)
+                self.cluster.advance(6)
+                self.ask(early, "SET n 0"), self.ask(early, "SET n 1")
+                self.cluster.advance(1)
+                self.ask(late, command)
+                self.heal()
+                self.assertEqual(self.ask(1, "GET n"), shown)
+
     def test_a_fast_clock_does_not_decide_later_conflicts(self) -> None:
         self.injector.skew(0, HOURS_S)
         self.ask(0, "SET k old")

@@ -91,22 +91,22 @@ MUTATIONS = (
     Mutation(
         "R2",
         "a Redis write is dated before the value that it replaces",
-        "old.ts <= wall_us + CLOCK_SLACK_US or _is_number(old.value)",
+        "ts < old.ts <= wall_us + CLOCK_SLACK_US",
         "False",
         f"{_CASES}.ReplacedValueTests.test_as_with_right_clocks",
     ),
     Mutation(
         "R2",
         "a number from the future comes back",
-        " or _is_number(old.value)",
-        "",
+        "as_crdt or merges(value)",
+        "merges(value)",
         f"{_CASES}.ReplacedValueTests.test_a_number_of_a_clock_that_is_ahead",
     ),
     Mutation(
         "R2",
         "a write follows any timestamp from the future",
-        "old.ts <= wall_us + CLOCK_SLACK_US or",
-        "True or",
+        "old.ts <= wall_us + CLOCK_SLACK_US and",
+        "old.ts and",
         f"{_CASES}.ReplacedValueTests.test_a_fast_clock_does_not_decide_later_conflicts",
     ),
 )
