@@ -31,7 +31,7 @@ TLS_PATCH = PROJECT / "deploy" / "kubernetes-tls.yaml"
 CHART = PROJECT / "deploy" / "chart"
 CHART_VALUES = (
     "nodes=3",
-    "balancer.enabled=true",
+    "balancer.enabled=false",
     "groups=16,resources.requests=null,backup.enabled=true,backup.className=slow",
     "nodes=16,resources=null,env=null,userId=auto,backup.enabled=true",
     "nodes=7,tls.mode=none,secret.name=own,env.KVS_DRAIN_S=2.5",

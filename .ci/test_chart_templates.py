@@ -32,7 +32,7 @@ LOOKUP = "lookup (index . 1) (index . 2) $root.Release.Namespace (last .)"
 FROM_FILE = 'dig (index . 2) (last .) dict ($root.Files.Get "installed" | fromJson)'
 QUICK = "tls.generate=false"
 """Making the keys takes most of the time."""
-BALANCER = "balancer.enabled=true"
+BALANCER, NO_BALANCER = "balancer.enabled=true", "balancer.enabled=false"
 Object = dict[str, Any]
 
 
@@ -141,10 +141,10 @@ class ReleasedTests(ChartCase):
         ):
             old = self.render(values, release=release, chart=RELEASED)
             self.install([])
-            new = self.render(values, release=release)
+            new = self.render(values, NO_BALANCER, release=release)
             self.assertEqual(lasting(new), lasting(old))
             self.install(old)
-            upgraded = self.render(values, release=release)
+            upgraded = self.render(values, NO_BALANCER, release=release)
             self.assertEqual(upgraded, [*filter(_has_spec, new)])
 
     def test_job_with_the_new_image(self) -> None:
@@ -167,7 +167,7 @@ class ReleasedTests(ChartCase):
     def test_reused_values(self) -> None:
         """With ``--reuse-values`` the new defaults are missing, and nothing changes."""
         changes = (
-            (QUICK, "secret.generate=false"),
+            (QUICK, "secret.generate=false", "balancer.enabled=auto"),
             (QUICK, "backup.enabled=true", BALANCER),
         )
         wanted = [[*filter(_has_spec, self.render(*values))] for values in changes]
@@ -220,7 +220,7 @@ class SiteTests(ChartCase):
         values = *self.PARIS, self.JOIN, "secret.generate=false"
         self.assert_refused("site.peers: is empty", *values)
         self.assert_refused("Copy it from", *self.PARIS, self.JOIN, self.PEERS)
-        objects = self.render(*values, self.PEERS)
+        objects = self.render(*values, self.PEERS, NO_BALANCER)
         found = dict(variables(pod(objects)))
         self.assertEqual(
             (found["KVS_JOIN"], found.get("VIEW")), ("a:8080,b:8080", None)
@@ -492,7 +492,8 @@ class BackupTests(ChartCase):
         """The network policy admits its pod, and no service leads to it."""
         self.assertNotIn("CronJob/kvs-backup", names(self.render(QUICK)))
         for mode, wanted in ("require", "/run/kvs/ca.crt"), ("none", None):
-            objects = self.render(QUICK, f"backup.enabled=true,tls.mode={mode}")
+            values = QUICK, NO_BALANCER, f"backup.enabled=true,tls.mode={mode}"
+            objects = self.render(*values)
             job = only(objects, "CronJob")["spec"]["jobTemplate"]["spec"]
             [clients] = only(objects, "NetworkPolicy")["spec"]["ingress"][1]["from"]
             labels = job["template"]["metadata"]["labels"]
@@ -556,8 +557,8 @@ class BalancerTests(ChartCase):
     def added(self, *values: str) -> list[Object]:
         """Return the objects that the balancer adds or changes."""
         values = QUICK, "secret.generate=false", *values
-        without = self.render(*values)
-        return [one for one in self.render(BALANCER, *values) if one not in without]
+        without = self.render(NO_BALANCER, *values)
+        return [one for one in self.render(*values) if one not in without]
 
     def test_no_rights(self) -> None:
         """It changes no node, has no role or secret, and admits only clients."""
@@ -595,6 +596,7 @@ class BalancerTests(ChartCase):
     def test_refusals(self) -> None:
         """Groups are refused, and so is a generated certificate without its name."""
         self.assert_refused("expected false with groups", QUICK, BALANCER, "groups=2")
+        self.assertEqual(self.added("groups=2"), [])
         self.install(self.render())
         self.render(BALANCER)
         self.install(

@@ -107,9 +107,11 @@ resources:
   limits:
     memory: 1Gi
 
-# HAProxy behind the service RELEASE-primary, which leads Redis clients to the primary.  Not with groups.
+# HAProxy behind the service RELEASE-primary, which leads Redis clients to the primary, and in a partition
+# to one side.
 balancer:
-  enabled: false
+  # "auto": unless there are groups.
+  enabled: auto
   image: haproxy:3.0-alpine
   pods: 2
   # Empty: requests of 50m and 64Mi, and a limit of 512Mi.

@@ -25,6 +25,8 @@ from twisted.trial.unittest import FailTest, SynchronousTestCase
 from tests.process.harness import FAULTS, PROJECT
 
 IMAGE = os.environ.get("KUBERNETES_IMAGE", "")
+HAPROXY = os.environ.get("KUBERNETES_HAPROXY_IMAGE", "")
+"""Empty: the chart's default."""
 UPDATES = int(os.environ.get("KUBERNETES_UPDATES", "1"))
 STEP_S = 600
 """Limit for each command, and for each wait."""
@@ -70,7 +72,7 @@ class KubernetesCase(SynchronousTestCase):
         return self.command("kubectl", *arguments, given=given)
 
     def install(self, *options: str, chart: str = CHART) -> None:
-        image = f"--set=image={IMAGE}"
+        image = f"--set=image={IMAGE},balancer.image={HAPROXY}"
         self.command("helm", "install", "kvs", chart, image, *options, *WAIT)
         # DNS may remember for 30 s that there was no such pod.
         host = f"kvs-0.kvs.{self.namespace}.svc"

@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-import os
 import time
 
 from twisted.trial.unittest import FailTest
 
 from .case import KubernetesCase
-
-HAPROXY = os.environ.get("KUBERNETES_HAPROXY_IMAGE", "")
-"""Empty: the chart's default."""
 
 
 class BalancerTests(KubernetesCase):
@@ -19,9 +15,6 @@ class BalancerTests(KubernetesCase):
     def test_follows_the_primary(self) -> None:
         """New connections reach it, also when all pods have new addresses."""
         self.install()
-        pods = self.pods()
-        self.upgrade(f"balancer.enabled=true,balancer.image={HAPROXY}")
-        self.assertEqual(self.pods(), pods)
         self.start_load("primary", tls=True)
         self.wait_for_primary(5)
         self.kubectl("rollout", "restart", "statefulset/kvs")

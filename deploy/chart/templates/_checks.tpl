@@ -128,6 +128,12 @@ replaces.  They stay so: if one entry went, the patch that Helm 3 sends would de
 {{- end }}
 {{- end }}
 
+{{/* Is empty if the release has no balancer. */}}
+{{- define "kvs.hasBalancer" -}}
+{{- $wanted := toString (.Values.balancer).enabled }}
+{{- if or (eq $wanted "true") (and (eq $wanted "auto") (le (int .Values.groups) 1)) }}true{{ end }}
+{{- end }}
+
 {{/* Refuses a balancer that clients could not use.  Only the chart's own certificate is examined. */}}
 {{- define "kvs.checkBalancer" -}}
 {{- if gt (int .Values.groups) 1 }}

@@ -2,7 +2,7 @@
 HAProxy finds the primary by DNS and health checks.  A label on the primary's pod would need rights
 in Kubernetes.  The defaults are here because "helm upgrade --reuse-values" ignores new ones.
 */}}
-{{- if (.Values.balancer).enabled }}
+{{- if include "kvs.hasBalancer" . }}
 {{- include "kvs.checkBalancer" . }}
 {{- $name := printf "%s-primary" (include "kvs.base" .) }}
 {{- $label := printf "app.kubernetes.io/name: %s" $name }}
