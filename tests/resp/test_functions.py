@@ -58,6 +58,18 @@ class FunctionTests(OneNodeCase):
             self.ask("FCALL", "f", 0)
         self.assertEqual(self.ask("EXEC"), [b"f", 1, b"f", 2])
 
+    def test_a_transaction_stays_whole(self) -> None:
+        """All its writes have one commit, so no client and no crash finds a part."""
+        commits = self.node(0).replica.commits
+        self.ask("SET", "warm", 1)
+        before = commits.number
+        self.ask("MULTI"), self.ask("INCR", "a")
+        self.ask("FUNCTION", "LOAD", library("f")), self.ask("FUNCTION", "HELP")
+        self.ask("INCR", "b")
+        help_ = self.connect(0).ask("FUNCTION", "HELP")
+        self.assertEqual(self.ask("EXEC"), [1, b"f", help_, 1])
+        self.assertEqual(commits.number, before + 1)
+
     def test_limit(self) -> None:
         """A delete makes room again, however many names there have been."""
         self.patch(catalog, "LIBRARIES_MAX", 1)

@@ -29,7 +29,7 @@ MUTATIONS = (
     Mutation(
         "R61",
         "a library stays in its group",
-        "await shards.spread_libraries()",
+        "await client.shared.topology.shards.spread_libraries()",
         "pass",
         "tests.groups.test_catalogs.CatalogTests.test_one_load",
     ),

@@ -98,14 +98,12 @@ def _decoded(*values: bytes) -> Catalog:
 
 
 def read_catalog(keyspace: Keyspace) -> Catalog:
-    """Return the catalog as it was before this step."""
+    """Return the catalog with the changes of this step."""
     return _decoded(*keyspace.rows.raw_values(CATALOG))
 
 
 def change(keyspace: Keyspace, libraries: list[Library]) -> None:
-    """
-    Store libraries; a library without code is deleted.  A step may call this once.
-    """
+    """Store libraries; a library without code is deleted."""
     catalog = read_catalog(keyspace)
     all_libraries = catalog.libraries | {one.name: one for one in libraries}
     size = len(msgspec.msgpack.encode(all_libraries))
