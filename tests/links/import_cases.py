@@ -9,7 +9,7 @@ from typing import Any
 
 from tests.links.chain import ChainCase, Cluster
 from tests.links.histories.backups import Terminal
-from twisted_kvs.cli.commands.backup import import_
+from twisted_kvs.cli.commands.restore import import_
 from twisted_kvs.client import backup
 from twisted_kvs.links.calls.reports import Hold
 

@@ -15,8 +15,8 @@ from tests.links.chain import RULES
 from tests.selection import slow
 from tests.web.bulk.bulk_case import PATH, TYPE, put, text
 from tests.web.fakes import RawClient
-from twisted_kvs.cli.commands.backup import import_
 from twisted_kvs.cli.commands.link_unpause import unpause
+from twisted_kvs.cli.commands.restore import import_
 from twisted_kvs.client import backup
 from twisted_kvs.core.errors import BadRequest, ConditionFailed, OwnedByLink
 from twisted_kvs.core.keys.link_pause import CHECK, PAUSE

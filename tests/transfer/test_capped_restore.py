@@ -17,7 +17,7 @@ import apsw
 from tests.cli.machines import CommandsCase
 from tests.groups.machines import Machine, key_in
 from tests.selection import slow
-from twisted_kvs.cli.commands import backup as command
+from twisted_kvs.cli.commands import restore as command
 from twisted_kvs.client import Client, backup
 from twisted_kvs.client.results import Loaded
 from twisted_kvs.core.auth.access_tokens import AccessToken

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.cli.commands.backup import _naming_lines, arriving
+from twisted_kvs.cli.commands.restore import _naming_lines, arriving
 from twisted_kvs.client.connections.http1 import BODY_BYTES_MAX
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.errors import BadRequest, Unanswered

@@ -23,7 +23,8 @@ import msgspec
 from twisted.internet.defer import ensureDeferred
 
 from tests.links.chain import RULES, Cluster
-from twisted_kvs.cli.commands.backup import export, import_
+from twisted_kvs.cli.commands.export import export
+from twisted_kvs.cli.commands.restore import import_
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule

@@ -21,8 +21,9 @@ from random import Random
 from typing import Any, NamedTuple
 
 from tests.links.wire import Wire
-from twisted_kvs.cli.commands.backup import export, import_
+from twisted_kvs.cli.commands.export import export
 from twisted_kvs.cli.commands.link_unpause import unpause
+from twisted_kvs.cli.commands.restore import import_
 from twisted_kvs.core.errors import CapReached
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
 
