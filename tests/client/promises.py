@@ -435,5 +435,5 @@ class Promises(SynchronousTestCase):
         self.assertEqual((version.shown, version.deleted), (True, False))
         self.assertEqual((found.etag, found.decided_by), (second.etag, None))
         self.assertEqual(found.write, ("replaced", (0, 1, 2)))
-        found = self.wait(kvs.versions("nothing", dot="10.0.0.1:80#" + 16 * "0" + ":1"))
+        found = self.wait(kvs.versions("never", dot="10.0.0.1:80#" + 16 * "0" + ":1"))
         self.assertEqual((found.versions, found.write), ((), ("unknown", ())))
