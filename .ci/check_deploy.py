@@ -27,7 +27,6 @@ from twisted_kvs.service.configuration.options import Configuration, Options
 
 PROJECT = Path(__file__).parent.parent
 MANIFESTS = PROJECT / "deploy" / "kubernetes"
-TLS_PATCH = PROJECT / "deploy" / "kubernetes-tls.yaml"
 CHART = PROJECT / "deploy" / "chart"
 CHART_VALUES = (
     "nodes=3",
@@ -152,7 +151,7 @@ def check_pod(pods: Object) -> None:
     secrets = {volume["name"]: volume["secret"] for volume in pod["volumes"]}
     mounts = {mount["mountPath"]: mount["name"] for mount in container["volumeMounts"]}
     data, secret = mounts.pop("/data"), mounts.pop("/run/kvs")
-    assert data in claims and not mounts, mounts
+    assert data in claims and set(mounts) <= {"/run/tls"}, mounts
     assert "KVS_DATA_DIR=/data" in dockerfile.split()
     files = [e["value"] for e in container["env"] if e["name"].endswith("_FILE")]
     told = f"secret generic {secrets[secret]['secretName']}" + "".join(
@@ -161,37 +160,21 @@ def check_pod(pods: Object) -> None:
     assert told in (PROJECT / "docs/operations/kubernetes.md").read_text("utf-8"), told
 
 
-def patch(old: Any, new: Any) -> Any:
-    """Merge as ``kubectl patch`` does: items of lists by their path or name."""
-    if isinstance(new, dict):
-        return {**old, **{key: patch(old.get(key, {}), new[key]) for key in new}}
-    if not isinstance(new, list):
-        return new
-    key = "mountPath" if "mountPath" in new[0] else "name"
-    items = {item[key]: item for item in old or []}
-    for item in new:
-        items[item[key]] = patch(items.get(item[key], {}), item)
-    return list(items.values())
-
-
-def check_tls(stateful_set: Object, versions: list[str]) -> None:
-    """Compare the patch for TLS with what it changes, and with the documentation."""
-    patched = patch(stateful_set, yaml.safe_load(TLS_PATCH.read_text("utf-8")))
-    assert all(is_valid(patched, version) for version in versions)
-    pod = patched["spec"]["template"]["spec"]
+def check_tls(stateful_set: Object) -> None:
+    """Compare the pods' use of TLS with the documentation."""
+    pod = stateful_set["spec"]["template"]["spec"]
     [container] = pod["containers"]
-    for probe, path in PROBES.items():
-        asked = {"path": path, "port": "http", "scheme": "HTTPS"}
-        assert container[probe]["httpGet"] == asked, probe
+    assert all(container[probe]["httpGet"]["scheme"] == "HTTPS" for probe in PROBES)
     mounts = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
     secrets = {volume["name"]: volume["secret"] for volume in pod["volumes"]}
-    tls = next(read_configurations(patched)).tls
-    assert tls is not None and not tls.required
-    told = f"secret generic {secrets['tls']['secretName']}"
+    tls = next(read_configurations(stateful_set)).tls
+    assert tls is not None and tls.required
+    page = (PROJECT / "docs/operations/kubernetes.md").read_text("utf-8")
+    [told] = [line for line in page.splitlines() if "--from-file=tls.key=" in line]
+    assert f"secret generic {secrets['tls']['secretName']} " in told, told
     for file in map(Path, (tls.certificate, tls.key, tls.authorities)):
         assert file.parent == Path(mounts["tls"]), file
-        told += f" --from-file={file.name}"
-    assert told in (PROJECT / "docs/operations/tls.md").read_text("utf-8"), told
+        assert f" --from-file={file.name}" in told, file
 
 
 def check_network(objects: dict[str, Object], services: list[Object]) -> None:
@@ -303,7 +286,7 @@ def main() -> None:
     check_stateful_set(objects, services)
     check_pod(objects["StatefulSet"]["spec"])
     check_network(objects, services)
-    check_tls(objects["StatefulSet"], versions)
+    check_tls(objects["StatefulSet"])
     check_update(objects["StatefulSet"])
     check_made_from_chart(found)
     check_chart(versions)

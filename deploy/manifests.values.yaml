@@ -4,6 +4,5 @@ nodes: 4
 membersJob: false
 secret:
   generate: false
-# deploy/kubernetes-tls.yaml adds it.
 tls:
-  mode: none
+  generate: false

@@ -212,6 +212,9 @@ class NodeApi(Protocol):
     def obstacle(self, *, draining: bool) -> str | None:
         """Return why clients should use another node; None if this one is ready."""
 
+    def why_closed(self) -> str | None:
+        """Return why this node must answer no client; None if it may."""
+
     def why_not_ready(self, *, draining: bool) -> str | None:
         """
         Return why clients should use another node, as ``obstacle`` does.  A new process

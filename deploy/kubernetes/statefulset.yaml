@@ -24,6 +24,7 @@ spec:
       annotations:
         prometheus.io/path: /metrics
         prometheus.io/port: "8080"
+        prometheus.io/scheme: https
         prometheus.io/scrape: "true"
     spec:
       automountServiceAccountToken: false
@@ -85,6 +86,18 @@ spec:
               value: "/run/kvs/secrets"
             - name: KVS_AUTH_FILE
               value: "/run/kvs/auth"
+            - name: KVS_TLS
+              value: "require"
+            - name: KVS_TLS_CERT
+              value: "/run/tls/tls.crt"
+            - name: KVS_TLS_KEY
+              value: "/run/tls/tls.key"
+            - name: KVS_TLS_CA
+              value: "/run/tls/ca.crt"
+            - name: KVS_NODE
+              value: "$(POD_NAME).kvs.$(POD_NAMESPACE).svc:8080"
+            - name: KVS_CA
+              value: "/run/tls/ca.crt"
             - name: KVS_BODY_BYTES_IN_FLIGHT_MAX
               value: "67108864"
             - name: KVS_CONNECTIONS_MAX
@@ -95,6 +108,7 @@ spec:
             httpGet:
               path: /health/live
               port: http
+              scheme: HTTPS
             periodSeconds: 1
             timeoutSeconds: 3
             failureThreshold: 120
@@ -102,6 +116,7 @@ spec:
             httpGet:
               path: /health/live
               port: http
+              scheme: HTTPS
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 3
@@ -109,6 +124,7 @@ spec:
             httpGet:
               path: /health/ready
               port: http
+              scheme: HTTPS
             periodSeconds: 1
             timeoutSeconds: 1
             failureThreshold: 2
@@ -124,10 +140,17 @@ spec:
             - name: secrets
               mountPath: /run/kvs
               readOnly: true
+            - name: tls
+              mountPath: /run/tls
+              readOnly: true
       volumes:
         - name: secrets
           secret:
             secretName: kvs
+            defaultMode: 0440
+        - name: tls
+          secret:
+            secretName: kvs-tls
             defaultMode: 0440
   volumeClaimTemplates:
     - metadata:

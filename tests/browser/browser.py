@@ -9,6 +9,8 @@ from pathlib import Path
 from typing import Any
 
 REDRAWS_MAX = 5
+REBOUND = "rebound.example.com"
+"""The browser takes this name for 127.0.0.1, as after DNS rebinding."""
 TAB, ENTER, ESCAPE = "\ue004", "\ue007", "\ue00c"
 """Keys, as WebDriver names them."""
 
@@ -28,6 +30,7 @@ class Browser:
             "disable-dev-shm-usage",
             "no-proxy-server",
             "hide-scrollbars",
+            f"host-resolver-rules=MAP {REBOUND} 127.0.0.1",
         ):
             options.add_argument(f"--{switch}")
         options.set_capability("goog:loggingPrefs", {"browser": "ALL"})

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from tests.process.asking import ask, put
+from tests.process.asking import ask, get, put, scrape
+from tests.process.demo import PORTS, DemoProcess, free_port
 from tests.process.harness import free_names
 
+from .browser import REBOUND
 from .case import BrowserCase
 
 SCRIPT = """
@@ -18,6 +20,55 @@ try {
     return [0, error.name];
 }
 """
+FETCH = """
+const [url, options] = arguments;
+try {
+    const answer = await fetch(url, options);
+    return `${answer.status} ${await answer.text()}`;
+} catch (error) {
+    return error.name;
+}
+"""
+BLIND = {"method": "POST", "mode": "no-cors"}
+"""A request that a page may send to any site, without seeing the answer."""
+
+
+class ForeignPageTests(BrowserCase):
+    """Pages of strangers, at nodes without any setting."""
+
+    def assert_closed(self, port: int, prefix: str, node: str) -> None:
+        """No page uses the key ``city`` at a port of 127.0.0.1, below a path."""
+        put(node, "city", "Oslo")
+        path = f"{prefix}/kv-store/city"
+        self.browser.open(f"http://{REBOUND}:{port}{prefix}/health/live")
+        for url in path, f"http://127.0.0.1:{port}{path}":
+            for method in "GET", "DELETE":
+                said = self.browser.run(FETCH, url, {"method": method})
+                self.assertRegex(said, "^(403 |TypeError)")
+        posts = 'kvs_requests_total{kind="status",status="403"}'
+        remove = f"http://127.0.0.1:{port}{prefix}/kvs/links/remove"
+        self.browser.run(FETCH, remove, BLIND | {"body": '{"links": ["shop1"]}'})
+        self.assertEqual(get(node, "city").fields["value"], "Oslo")
+        if not prefix:
+            self.assertIn(f"{posts} 1", scrape(node))
+
+    def test_a_node(self) -> None:
+        port = free_port(1)
+        node = self.node(f"127.0.0.1:{port}")
+        node.start()
+        node.ready()
+        self.assert_closed(port, "", node.name)
+
+    def test_the_demo(self) -> None:
+        demo = DemoProcess(self.directory, free_port(PORTS))
+        self.addCleanup(demo.discard)
+        demo.ready()
+        port = int(demo.page.partition(":")[2])
+        self.assert_closed(port, "/nodes/0", demo.names[0])
+        for url in "/order", f"http://{demo.page}/order":
+            said = self.browser.run(FETCH, url, {"method": "PUT", "body": "kill 0"})
+            self.assertRegex(said, "^(403 |TypeError)")
+        self.assertEqual(get(demo.names[0], "city").status, 200)
 
 
 class OtherSiteTests(BrowserCase):

@@ -109,7 +109,7 @@ class Machine:
         if machine.groups == 1:
             self.services.append(node_service(machine, reactor))
         else:
-            for configuration, slot_range, http, _ in lay_out(machine, reactor):
+            for configuration, slot_range, http, *_ in lay_out(machine, reactor):
                 self.connections.append(GroupConnections(network, slot_range))
                 at = f"tcp:{PORT + 100 * slot_range.number}:interface={http.interface}"
                 listen = partial(strports.service, at, reactor=reactor)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import secrets
+import subprocess
 from pathlib import Path
 
 from tests.process.harness import PROJECT
@@ -45,12 +46,24 @@ class ManifestTests(KubernetesCase):
         self.assertEqual(self.status(0)["protocol"]["speaks"], PROTOCOL_MIN)
 
         files = sorted((PROJECT / "deploy" / "kubernetes").glob("*.yaml"))
+        manifests = "---\n".join(file.read_text("utf-8") for file in files)
+        self.create_certificate()
         with self.step("update", nodes=4):
-            self.apply("---\n".join(file.read_text("utf-8") for file in files))
+            self.apply(manifests.replace('value: "require"', 'value: "allow"'))
         self.assertEqual(self.status(0)["protocol"]["version"], PROTOCOL_VERSION)
 
         with self.step("kubectl scale", nodes=5):
             self.kubectl("scale", "statefulset/kvs", "--replicas=5")
+
+    def create_certificate(self) -> None:
+        """Create the secret ``kvs-tls``, with a certificate that is its own CA."""
+        key, certificate = Path(self.mktemp()), Path(self.mktemp())
+        make = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=kvs"
+        command = [*make.split(), "-keyout", str(key), "-out", str(certificate)]
+        subprocess.run(command, check=True, capture_output=True)
+        files = {"tls.crt": certificate, "tls.key": key, "ca.crt": certificate}
+        entries = (f"--from-file={name}={path}" for name, path in files.items())
+        self.kubectl("create", "secret", "generic", "kvs-tls", *entries)
 
     def with_program(self, manifests: str, wheel: Path) -> str:
         """Return manifests that put a wheel on the path before the image's program."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+import re
 from pathlib import Path
 from typing import Any
 
@@ -324,6 +325,18 @@ class OperatorTests(OfficeCase):
         self.assertEqual(found[f"kvs_link_waiting{labels}"], "2.0")
         contact = found[f"kvs_link_last_contact_timestamp_seconds{labels}"]
         self.assertApproximates(float(contact), NOW, 600)
+
+    def test_metrics_without_a_token_name_no_shop(self) -> None:
+        """Each shop still has its own series, on which the alerts depend."""
+        report(self.office, every_s=1)
+        report(self.office, "shop8")
+        self.network.advance(SURVEY_S)
+        text = self.office.ask("GET", "/metrics").body.decode()
+        self.assertNotRegex(text, "shop[78]")
+        states = re.findall(
+            r'kvs_link_state{end="office",link="(\w+)",state="(\w+)', text
+        )
+        self.assertEqual(sorted(dict(states).values()), ["cut", "live"])
 
     def test_groups(self) -> None:
         """A cluster with groups has no links, and tells a shop why."""

@@ -163,3 +163,19 @@ class AccessTests(ProcessCase):
             lambda: all("the auth file" in node.log_text for node in self.nodes),
         )
         self.assertEqual(self.statuses(token), [404] * 3)
+
+
+class PublicSecretTests(ProcessCase):
+    """A node that is a member only by its data directory."""
+
+    def test_it_does_not_start_with_an_auth_file(self) -> None:
+        names = free_names(2)
+        node = self.node(names[0], VIEW=",".join(names))
+        node.start()
+        node.ready()
+        node.stop()
+        (self.directory / "auth").write_text(secrets.token_hex())
+        node.settings = {"IPPORT": node.name, "KVS_AUTH_FILE": "auth"}
+        node.start()
+        self.assertEqual(node.ended(), 1)
+        self.assertIn("give all nodes a KVS_SECRET_FILE", node.log_text)

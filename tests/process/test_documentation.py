@@ -62,16 +62,13 @@ class DemoTests(ProcessCase):
         made = self.run_page(page)
         self.assert_valid(made, "localhost", "127.0.0.1")
 
-        text = (PROJECT / "docs/operations" / TLS).read_text("utf-8")
+        text = (PROJECT / "docs/operations/kubernetes.md").read_text("utf-8")
         [names] = re.findall(r"^names=.*kvs-client.*$", text, re.MULTILINE)
         making = page[0].text.replace("names=DNS:localhost,IP:127.0.0.1", names)
         pods = made.with_name("pods")
         pods.mkdir()
         subprocess.run(["sh", "-ec", making], cwd=pods, check=True, capture_output=True)
-        manifest = (PROJECT / "deploy/kubernetes/statefulset.yaml").read_text("utf-8")
-        [count] = re.findall(r"^  replicas: (\d+)$", manifest, re.MULTILINE)
-        nodes = [f"kvs-{number}.kvs" for number in range(int(count))]
-        self.assert_valid(pods, "kvs-client", *nodes)
+        self.assert_valid(pods, "kvs-client", "kvs-7.kvs.default.svc")
 
     def assert_valid(self, made: Path, *names: str) -> None:
         """Let a client check a certificate for these names, as Python does it."""

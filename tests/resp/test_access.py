@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from functools import partial
 
 from twisted.logger import capturedLogs
@@ -67,7 +68,22 @@ class AccessTests(OneNodeCase):
         self.assert_refused(self.ask("SET", "cart/1", "x", "NX"), "right read")
         self.assert_refused(self.ask("MSET", "cart/1", "y", "other", "y"), "NOPERM")
         self.assertEqual(self.ask("DEL", "cart/1"), 1)
-        self.assert_refused(self.ask("CLIENT", "LIST"), "right admin")
+        self.assert_refused(self.ask("CLIENT", "KILL", "ID", 1), "right admin")
+
+    def test_a_token_sees_its_own_connections(self) -> None:
+        """A worker of RQ looks up its address there, and exits after an error."""
+        own = self.token("read", "write")
+        for name, token in ("twin", own), ("stranger", self.token("read")):
+            other = self.connect(0)
+            other.ask("AUTH", token), other.ask("CLIENT", "SETNAME", name)
+        self.connect(0)
+        self.ask("AUTH", own), self.ask("CLIENT", "SETNAME", "worker")
+        for words in (), ("TYPE", "normal"), ("ID", *range(1, 9)):
+            listed = str(self.ask("CLIENT", "LIST", *words))
+            names = sorted(re.findall(r" name=(\w*)", listed))
+            self.assertEqual(names, ["twin", "worker"])
+        self.ask("AUTH", self.token("admin"))
+        self.assertIn("name=stranger", str(self.ask("CLIENT", "LIST")))
 
     def test_functions(self) -> None:
         """

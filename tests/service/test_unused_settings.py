@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import cast
 
 from twisted.internet.testing import MemoryReactorClock
@@ -44,6 +45,7 @@ UNUSED: tuple[tuple[dict[str, str], str, str], ...] = (
 """The settings of a node, the one without effect, and words of the reason."""
 TESTED_ELSEWHERE = {
     *("KVS_EVICTION_POLICY", "KVS_OLD_SITE", "KVS_JOIN"),  # A warning.
+    "KVS_ALLOWED_HOSTS",
     # The node does not start if it cannot use these.
     *("KVS_TLS", "KVS_TLS_CERT", "KVS_TLS_KEY", "KVS_TLS_CA", "KVS_LINK"),
     *("KVS_REDIS_ANNOUNCE", "KVS_CONNECTIONS_MAX", "KVS_SECRET", "KVS_SECRET_FILE"),
@@ -83,6 +85,11 @@ class UnusedSettingTests(SynchronousTestCase):
             [line] = lines_of(**settings)
             self.assertTrue(line.startswith(f"{name} has no effect"), line)
             self.assertIn(words, line)
+
+    def test_names_at_a_node_with_tokens(self) -> None:
+        (auth := Path(self.mktemp())).write_text("a" * 40)
+        [line] = lines_of(KVS_ALLOWED_HOSTS="a.org", KVS_AUTH_FILE=str(auth))
+        self.assertIn("KVS_ALLOWED_HOSTS has no effect", line)
 
     def test_options_count_like_variables(self) -> None:
         """A setting also counts as given if it is on the command line."""

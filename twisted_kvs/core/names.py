@@ -99,6 +99,23 @@ def parse_origins(text: str) -> tuple[str, ...]:
     return tuple(_DEFAULT_PORT.sub(r"\1\2", origin) for origin in origins)
 
 
+def parse_hosts(text: str) -> tuple[str, ...]:
+    """
+    Return the host names in a comma-separated list, in lower case.
+
+    :param text: ``*`` stands for all names.
+    :raises BadName: if an item is not a host name; the message shows it.
+    """
+    hosts = [item.strip().lower().removesuffix(".") for item in text.split(",")]
+    for host in hosts:
+        if host != "*" and not _HOST.fullmatch(host):
+            raise BadName(
+                f"got {quoted(host)}, expected * or host names without scheme and "
+                "port, as in kvs.example.com"
+            )
+    return tuple(hosts)
+
+
 def name_order(name: str) -> _Order:
     """
     Return the sort key of a name: IPv4 by number, then IPv6 by number, then host names.

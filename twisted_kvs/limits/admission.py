@@ -13,13 +13,15 @@ to answer each request within a second.
 
 from __future__ import annotations
 
+import math
 import sys
 from collections.abc import Iterator
 
 from attrs import define
 from twisted.internet.interfaces import IReactorTime
+from twisted.logger import Logger
 
-from twisted_kvs.core.errors import Overloaded
+from twisted_kvs.core.errors import KVSError, Overloaded
 from twisted_kvs.core.settings import MIB, Settings
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.metrics import Metric, RequestMetrics, gauge, metrics_of
@@ -47,7 +49,10 @@ TURN_S = 0.2
 """The most time for serving HTTP clients in one reactor turn; later requests get 503.
 A request may wait for one turn, for the rest of the next, and for the disk.  With 0.5 s
 for the disk, its answer takes less than the promised second."""
+STRANGERS_LOG_S = 60.0
 assert 2 * VALUE_BYTES_MAX < ANSWER_BYTES_MAX
+
+_log = Logger()
 
 
 @define(eq=False)
@@ -191,6 +196,16 @@ class PortState:
         self.refused_commands = RefusedCommands()
         self.draining = False
         """Whether the node reports that it is not ready, because it will stop."""
+        self._clock, self._logged_at = clock, -math.inf
+
+    def log_refusal(self, error: KVSError) -> None:
+        """
+        Log that a stranger was refused, at most once in ``STRANGERS_LOG_S``.  If that
+        was a client after all, its library may not show the error.
+        """
+        if (now := self._clock.seconds()) - self._logged_at >= STRANGERS_LOG_S:
+            self._logged_at = now
+            _log.warn("refused a client: {reason}", reason=str(error))
 
     def admit(
         self, connection: CountedConnection, budget: RequestBudget, body_bytes: int

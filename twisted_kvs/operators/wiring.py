@@ -12,6 +12,7 @@ from twisted_kvs.requests.wiring.requests import RequestParts
 from .conflicts import Conflicts
 from .first_contact import FirstContact
 from .key_counts import KeyCounter
+from .missing_auth_file import MissingAuthFile
 from .outage_trends import OutageTrends
 from .peer_status import PeerStatus
 from .reports import NodeStatus
@@ -56,6 +57,9 @@ class OperatorParts(Parts):
             replication.compactor,
             eviction.readable_size,
             replication.primary_order,
+        )
+        self.missing_auth_file = MissingAuthFile(
+            runtime, members, replication.replica_set
         )
         self.first_contact = FirstContact(runtime, members, replication.primary_order)
         self.side = Side(

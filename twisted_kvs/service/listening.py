@@ -18,14 +18,13 @@ from twisted_kvs.core.names import ip_version, is_loopback, split_name
 
 from .configuration.addresses import REDIS_PORT, parse_address, without_password
 from .configuration.options import Configuration
-from .configuration.variables import IN_CONTAINER
+from .configuration.variables import IN_CONTAINER, LISTEN, REDIS_LISTEN
 from .lifecycle import one_line
 
 BACKLOG = 1024
 """The listen backlog: connections that the kernel accepts while the node is busy.  With
 Twisted's default of 50, clients that connect all at once wait for seconds.
 ``net.core.somaxconn`` may impose a lower limit."""
-REDIS_LISTEN = "KVS_REDIS_LISTEN (--redis-listen)"
 NETWORK = Path("/sys/class/net")
 
 
@@ -37,8 +36,8 @@ class _PortKind(NamedTuple):
     example: int
 
 
-_HTTP = _PortKind("KVS_LISTEN (--listen)", "http", 8080)
-_REDIS = _PortKind(REDIS_LISTEN, "redis", REDIS_PORT)
+_HTTP = _PortKind(LISTEN.shown, "http", 8080)
+_REDIS = _PortKind(REDIS_LISTEN.shown, "redis", REDIS_PORT)
 
 
 class PortService(MultiService):
@@ -113,6 +112,22 @@ def find_redis_endpoint(
     return _parse_endpoint(configuration, listen, reactor, _REDIS)
 
 
+def find_unnamed(configuration: Configuration) -> frozenset[str]:
+    """
+    Return the variables of the ports that listen at all addresses although the operator
+    has not said so.  ``own_addresses.py`` restricts these ports.
+    """
+    listen = configuration.listen
+    is_in_container = listen == IN_CONTAINER and not _has_network_card()
+    if is_in_container or is_loopback(configuration.me):
+        return frozenset()
+    unnamed = {
+        LISTEN.name: listen in {None, IN_CONTAINER} or str(listen).isdigit(),
+        REDIS_LISTEN.name: (configuration.redis_listen or "").isdigit(),
+    }
+    return frozenset(name for name, is_unnamed in unnamed.items() if is_unnamed)
+
+
 def _usual_interface(configuration: Configuration) -> str:
     """Return the address to listen on if the operator has named none."""
     unnamed = configuration.listen == IN_CONTAINER and not configuration.is_named
@@ -184,8 +199,8 @@ def default_interface(me: Name, *, has_ipv6: bool) -> str:
     """
     Return the address that a node listens on if ``KVS_LISTEN`` is not set.
 
-    That is the node's own address if it is a loopback address, else all addresses: an
-    interface can lose its address while clients on the same machine still use the node.
+    That is the node's own address if it is a loopback address, else all addresses;
+    ``own_addresses.py`` says why.
 
     :param has_ipv6: whether this machine supports IPv6; a node that is named by a host
         name also runs without IPv6.

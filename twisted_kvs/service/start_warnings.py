@@ -30,7 +30,7 @@ def start_warnings(
     evicts_all = settings.evicts and settings.eviction_policy.startswith("allkeys")
     table: tuple[tuple[object, str], ...] = (
         (
-            secrets.is_default,
+            secrets.is_default and not configuration.lacks_secret,
             "this node uses the public default secret: anyone who reaches its port can "
             "pose as a member of the cluster, without an access token; give all nodes "
             "a secret, see KVS_SECRET_FILE, or kvs init for a new cluster",

@@ -45,6 +45,7 @@ def unused_settings(configuration: Configuration, members: Members) -> list[str]
         ),
         ("KVS_SPREAD", settings.spread and has_one_replica, one_replica),
         ("KVS_DEAD_AFTER_S", is_alone, alone),
+        ("KVS_ALLOWED_HOSTS", configuration.auth_file, "because clients need tokens"),
         ("KVS_LINK_PROXY", not configuration.link_file, "without KVS_LINK"),
         ("KVS_REDIS_LOCAL", settings.redis_local and is_alone, alone),
         (

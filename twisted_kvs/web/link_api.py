@@ -79,8 +79,12 @@ class LinksApi(Protocol):
     async def remove(self, asked: LinkRemoval) -> ChangedLinks:
         """Remove shops, and delete some of their keys if that is asked for."""
 
-    def metrics(self) -> Iterator[Metric]:
-        """Yield the metrics of the links, as they were some seconds ago."""
+    def metrics(self, *, shows_names: bool) -> Iterator[Metric]:
+        """
+        Yield the metrics of the links, as they were some seconds ago.
+
+        :param shows_names: if not, each shop has an alias, the same at all nodes.
+        """
 
 
 @dataclass(eq=False)

@@ -146,6 +146,7 @@ def _patterns(_: object, __: object, texts: Sequence[str]) -> tuple[str, ...]:
     "overwritten, and old data directories open only with it: copy it first.  "
     "Takes no NODE.",
 )
+@click.option("--for", multiple=True, hidden=True, expose_value=False)  # Not needed.
 def init(
     nodes: Sequence[str],
     directory: str,

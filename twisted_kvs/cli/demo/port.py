@@ -24,11 +24,11 @@ from twisted.web.resource import IResource, Resource
 from twisted.web.server import NOT_DONE_YET, Request, Site
 from zope.interface import implementer
 
-from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.core.errors import BadRequest, Forbidden
 from twisted_kvs.web.messages.bodies import to_json
+from twisted_kvs.web.port.foreign_pages import ForeignPages
 from twisted_kvs.web.web_ui import CONTENT_TYPE, build_web_ui
 
-HOSTS = (b"127.0.0.1", b"localhost")
 CONNECT_S = 1.0
 ANSWER_S = 60.0
 """How long the proxy waits for a node's response to begin.  A bulk load is answered
@@ -75,15 +75,13 @@ def make_site(
 
 
 class _LocalSite(Site):
-    """
-    A web site that answers only requests whose Host is localhost or 127.0.0.1.
-
-    This prevents DNS rebinding, by which the name of a foreign site leads here, so that
-    the browser lets that site's scripts use this port.
-    """
+    """A web site that refuses the pages of other sites, as a node does."""
 
     def getResourceFor(self, request: Request) -> IResource:
-        if request.getRequestHostname() not in HOSTS:
+        host, origin = request.getHeader(b"host"), request.getHeader(b"origin")
+        try:
+            ForeignPages().check(host or b"", origin, is_proven=False)
+        except Forbidden:
             return _WrongHostResource()
         resource: IResource = super().getResourceFor(request)
         return resource
@@ -109,11 +107,7 @@ class _PageResource(Resource):
 
 
 class _OrderResource(Resource):
-    """
-    ``/order``: GET returns the demo's state, and PUT runs an order such as kill.
-
-    Orders use PUT because a page of another web site cannot send a PUT.
-    """
+    """``/order``: GET returns the demo's state, and PUT runs an order such as kill."""
 
     def __init__(self, orders: Orders) -> None:
         super().__init__()

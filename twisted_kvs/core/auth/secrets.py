@@ -64,6 +64,8 @@ class Secrets:
         self.is_default = hmac.compare_digest(self._secrets[0], DEFAULT_SECRET)
         """Whether this node signs with the publicly known secret."""
         self.accepts_default = DEFAULT_SECRET in self._secrets
+        self.is_only_default = self._secrets == (DEFAULT_SECRET,)
+        """False during a change from the public secret to another one."""
 
     def marks(self, auth_secrets: Iterable[bytes]) -> tuple[bytes, ...]:
         """

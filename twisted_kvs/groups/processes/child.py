@@ -65,6 +65,8 @@ class GroupProcess(NamedTuple):
     connections: GroupConnections
     listen: Callable[[Factory], IService]
     """Returns the service that listens on the public port."""
+    unnamed: frozenset[str] = frozenset()
+    """As in ``GroupLayout``."""
 
 
 class SharedPort(Service):
@@ -151,7 +153,8 @@ def run_child(
     observers = [style.observer(sys.stdout, log)]
     globalLogBeginner.beginLoggingTo(observers, redirectStandardIO=False)
     connections = GroupConnections(reactor, layout.slot_range)
-    group = GroupProcess(connections, partial(SharedPort, reactor, layout.http))
+    listen = partial(SharedPort, reactor, layout.http)
+    group = GroupProcess(connections, listen, layout.unnamed)
     try:
         service = build(layout.configuration, group)
     except (KVSError, OSError) as error:

@@ -40,6 +40,7 @@ from twisted_kvs.service.listening import (
     endpoint,
     find_endpoint,
     find_redis_endpoint,
+    find_unnamed,
 )
 from twisted_kvs.slots import SlotRange
 
@@ -94,6 +95,8 @@ class GroupLayout(NamedTuple):
     http: PortRange
     """The machine's HTTP ports: the public port, then one for each group."""
     redis: PortRange | None
+    unnamed: frozenset[str] = frozenset()
+    """What ``find_unnamed`` returns for the machine."""
 
     def check_ports(self) -> None:
         """Raise ``BadConfiguration`` unless all ports of the machine are free."""
@@ -137,6 +140,7 @@ def lay_out(machine: Configuration, reactor: IReactorCore) -> list[GroupLayout]:
             slot_range,
             http,
             redis,
+            find_unnamed(machine),
         )
         for slot_range in SlotRange.all_of(groups)
     ]

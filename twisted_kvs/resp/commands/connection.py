@@ -20,6 +20,7 @@ from twisted_kvs.commands.replies import (
     Status,
     Verbatim,
 )
+from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.errors import Unauthorized
 from twisted_kvs.core.release import REDIS_VERSION
 from twisted_kvs.resp.client import Later, RedisClient
@@ -155,16 +156,15 @@ def client_(client: RedisClient, args: Args) -> Reply | Later:
             return client.number
         case b"INFO", []:
             return _lines([client])
-        case b"LIST" | b"KILL", _ if token is not None and "admin" not in token.rights:
-            # Require admin: CLIENT LIST shows the addresses of other clients.
-            token.check_right("admin")
         case b"LIST", []:
-            return _lines(client.shared.clients.values())
+            return _lines(_visible(client, token).values())
         case b"LIST", [option, *numbers] if option.upper() == b"ID" and numbers:
-            clients, ids = client.shared.clients, map(integer, numbers)
+            clients, ids = _visible(client, token), map(integer, numbers)
             return _lines(clients[one] for one in ids if one in clients)
         case b"LIST", [option, word] if option.upper() == b"TYPE":
-            return _lines(_of_type(client.shared.clients.values(), word.lower()))
+            return _lines(_of_type(_visible(client, token).values(), word.lower()))
+        case b"KILL", _ if token is not None and "admin" not in token.rights:
+            token.check_right("admin")
         case b"KILL", [address]:
             if not _kill(client, [b"ADDR", address, b"SKIPME", b"no"]):
                 raise RedisError("ERR No such client")
@@ -198,6 +198,17 @@ def client_(client: RedisClient, args: Args) -> Reply | Later:
                 "another one; CLIENT KILL closes a connection"
             )
     raise RedisError("ERR unknown subcommand or wrong number of arguments for 'client'")
+
+
+def _visible(client: RedisClient, token: AccessToken | None) -> dict[int, RedisClient]:
+    """
+    Return the connections that CLIENT LIST shows.  The workers of RQ look up their own
+    there, so a token without the right ``admin`` sees those that have the same token.
+    """
+    clients = client.shared.clients
+    if token is None or "admin" in token.rights:
+        return clients
+    return {n: one for n, one in clients.items() if one.password == client.password}
 
 
 def _kill(client: RedisClient, words: list[bytes]) -> int:

@@ -84,7 +84,9 @@ class Master:
         self._repeats_at = math.inf
         self.has_cluster_clients = False
         """Whether a cluster client has asked this node or a peer for the master."""
-        node.peers.announce(lambda: None if state.draining else self.own)
+        node.peers.announce(
+            lambda: None if state.draining or node.why_closed() else self.own
+        )
 
     def obstacle(self) -> str | None:
         """Return why this node cannot be the master, such as a drain; else None."""

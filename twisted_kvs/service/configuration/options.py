@@ -11,7 +11,7 @@ from __future__ import annotations
 import ipaddress
 import os
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -25,6 +25,7 @@ from twisted_kvs.core.errors import BadConfiguration, BadName, KVSError
 from twisted_kvs.core.keys.patterns import doubts, parse_patterns
 from twisted_kvs.core.names import (
     ip_version,
+    parse_hosts,
     parse_name,
     parse_names,
     parse_origins,
@@ -49,6 +50,7 @@ from .link_proxy import LinkProxy, parse_link_proxy
 from .secret_file import read_secret_file
 from .sizes import CAP_BYTES_MAX, check_cap, parse_size
 from .variables import (
+    ALLOWED_HOSTS,
     AUTH_FILE,
     CORS_ORIGINS,
     DATA_BYTES_MAX,
@@ -101,6 +103,11 @@ REPLICAS_MAX = 1_000_000
 DRAIN_S_MAX = 300.0
 SITE_CHARACTERS_MAX = 63
 """The length of a label in Kubernetes, so that the name of any zone fits."""
+OPEN_TO_NODES = (
+    "with KVS_AUTH_FILE, a node works with others only if the cluster has a secret, or "
+    "anyone could join it without a token; give all nodes a KVS_SECRET_FILE, in which "
+    "a node that has run before needs the line 'default' above the new secret"
+)
 
 _T = TypeVar("_T")
 _TRUE = ("1", "true", "yes", "on")
@@ -144,6 +151,8 @@ class Configuration:
     """How long the node still answers, but is not ready, after the signal to stop."""
     log: LogStyle
     settings: Settings
+    hosts: tuple[str, ...] = ()
+    """Further names under which a node without an auth file answers; ``*``: all."""
     groups: int = 1
     """The number of groups; the node runs one process for each."""
     old_site: str = ""
@@ -156,6 +165,17 @@ class Configuration:
     """The variables of the settings that the operator has set, in whichever way."""
     warnings: tuple[str, ...] = ()
     """Log lines about settings that are accepted, but may be mistakes."""
+
+    @property
+    def lacks_secret(self) -> bool:
+        """Whether clients need tokens, while anyone could pose as a member."""
+        return self.auth_file is not None and self.secrets.is_only_default
+
+
+def check_secret(configuration: Configuration, members: Iterable[Name]) -> None:
+    """Raise ``BadConfiguration`` if a member of a cluster would admit any node."""
+    if configuration.lacks_secret and set(members) - {configuration.me}:
+        raise BadConfiguration(OPEN_TO_NODES)
 
 
 class Options(usage.Options):
@@ -254,6 +274,7 @@ class Options(usage.Options):
             tls=self._tls(),
             auth_file=None if auth_file is None else os.path.abspath(auth_file),
             origins=self._origins(),
+            hosts=self._hosts(),
             drain_s=self._drain_s(),
             log=LogStyle(
                 form=self._choice(LOG_FORMAT, FORMATS, LogStyle().form),
@@ -269,6 +290,7 @@ class Options(usage.Options):
             warnings=(*self._warnings, *typos),
         )
         check_cap(self.configuration.settings, self.configuration.groups)
+        check_secret(self.configuration, [*first_view, *self.configuration.join])
         if link_file and self.configuration.groups > 1:
             raise BadConfiguration(
                 f"{LINK.shown} is set, but a cluster with {GROUPS.name} has no links"
@@ -444,6 +466,10 @@ class Options(usage.Options):
     def _origins(self) -> tuple[str, ...]:
         text = self._text(CORS_ORIGINS)
         return () if text is None else _parse(CORS_ORIGINS, parse_origins, text)
+
+    def _hosts(self) -> tuple[str, ...]:
+        text = self._text(ALLOWED_HOSTS)
+        return () if text is None else _parse(ALLOWED_HOSTS, parse_hosts, text)
 
     def _patterns(self, variable: Variable) -> tuple[str, ...]:
         patterns = _parse(variable, parse_patterns, self._text(variable) or "")

@@ -92,10 +92,9 @@ OLD_SITE = Variable(
 LISTEN = Variable(
     "listen",
     "KVS_LISTEN",
-    "port, ip:port or Twisted server endpoint (default: the port of IPPORT, on "
-    "loopback if IPPORT is a loopback address, else on all addresses); "
-    f"{IN_CONTAINER}: the same, but on all addresses of a container if IPPORT is not "
-    "set",
+    "port, ip:port or Twisted server endpoint (default: the address and port of "
+    f"IPPORT, and loopback); {IN_CONTAINER}: all addresses of a container, unless "
+    "IPPORT is a loopback address",
 )
 REDIS_LISTEN = Variable(
     "redis-listen",
@@ -214,6 +213,12 @@ CORS_ORIGINS = Variable(
     "web origins whose pages may use this node from a browser, comma-separated, such "
     "as https://app.example; * for all (default: none)",
 )
+ALLOWED_HOSTS = Variable(
+    "allowed-hosts",
+    "KVS_ALLOWED_HOSTS",
+    "further public names under which a node without an auth file answers HTTP, "
+    "comma-separated, such as kvs.example.com; * for all (default: none)",
+)
 GROUPS = Variable(
     "groups",
     "KVS_GROUPS",
@@ -254,7 +259,8 @@ since all users of a machine could read the proxy's password there.
 """
 VARIABLES = (
     *(K, VIEW, JOIN, IPPORT, LISTEN, DATA_DIR, SECRET_FILE, AUTH_FILE, DRAIN),
-    *(REDIS_LISTEN, REDIS_ANNOUNCE, CORS_ORIGINS, GROUPS, SITE, OLD_SITE, LINK),
+    *(REDIS_LISTEN, REDIS_ANNOUNCE, CORS_ORIGINS, ALLOWED_HOSTS),
+    *(GROUPS, SITE, OLD_SITE, LINK),
     *(ID_KEYS, LOCAL_KEYS, ORDERED_KEYS, MAJORITY_KEYS, EXEMPT_KEYS),
     *(TLS_CERT, TLS_KEY, TLS_CA, TLS),
     *(DATA_BYTES_MAX, EVICTION_POLICY),

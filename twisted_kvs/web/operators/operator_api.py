@@ -39,7 +39,8 @@ class OperatorApi:
     activity_api: ActivityApi
     metrics_api: MetricsApi
     metrics_with_names: MetricsApi
-    """For a client that may read all keys: it names streams and consumer groups."""
+    """For a client that may read all keys: it names streams, consumer groups and
+    shops."""
     client_gate: ClientGate | None
     """None if clients need no access token."""
     run_command: RunCommand | None
@@ -66,7 +67,7 @@ class OperatorApi:
     def metrics(self, request: HttpRequest) -> Answer:
         """Return all metrics, in the format that the client accepts."""
         gate = self.client_gate
-        if gate is None or gate.reads_all(request):
+        if gate.reads_all(request) if gate else not self.node.why_closed():
             return self.metrics_with_names.answer(request)
         return self.metrics_api.answer(request)
 
