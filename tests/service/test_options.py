@@ -275,6 +275,17 @@ class EveryOption(SynchronousTestCase):
                 "KVS_CORS_ORIGINS (--cors-origins): got", str(caught.exception)
             )
 
+    def test_allowed_hosts(self) -> None:
+        """Names are compared as browsers send them; a URL is refused."""
+        text = "Kvs.example.com., cache.example.com"
+        for configuration in self.both("--allowed-hosts", "KVS_ALLOWED_HOSTS", text):
+            hosts = "kvs.example.com", "cache.example.com"
+            self.assertEqual(configuration.hosts, hosts)
+        for text in "https://a.org", "a.org:8080", "*.a.org":
+            with self.assertRaises(SystemExit) as caught:
+                parsed(KVS_ALLOWED_HOSTS=text)
+            self.assertIn("without scheme and port", str(caught.exception))
+
     def test_redis_announce(self) -> None:
         """The address for Sentinel clients has a host and a port, and needs a port."""
         given = parsed(KVS_REDIS_LISTEN="6379", KVS_REDIS_ANNOUNCE="Kvs.example:7000")
