@@ -34,9 +34,11 @@ from twisted_kvs.operators.store_status import StoreStatus
 from twisted_kvs.runtime.clock import Stalls
 from twisted_kvs.runtime.environment import Runtime
 
+from .core.messages.exports import ExportOptions
 from .metrics import Metric
 from .operators.view_changes import ViewResult
 from .requests.background.consumer_lag import ConsumerLag
+from .requests.export.exports import Export
 from .requests.feed.watching import CHECKPOINT_S, Watch
 from .requests.peers import Peers
 from .requests.pubsub import PubSub
@@ -227,6 +229,9 @@ class NodeApi(Protocol):
         checkpoint_s: float = CHECKPOINT_S,
     ) -> Deferred[Watch]:
         """Open the change feed for one reader."""
+
+    def export(self, options: ExportOptions, payload: Payload) -> Deferred[Export]:
+        """Take the snapshot for a backup."""
 
     def update_view(self, kind: str, name: Name) -> Deferred[ViewResult]:
         """Add or remove a member of the cluster, or move it to the end of the view."""

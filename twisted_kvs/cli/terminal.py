@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
+import stat
 import sys
 from typing import BinaryIO, TextIO
 
@@ -39,6 +40,24 @@ def echo(output: str | bytes, *, nl: bool = True, err: bool = False) -> None:
 def warn(message: str) -> None:
     """Print a warning or a note on standard error, after the name of the program."""
     echo(f"kvs: {message}", err=True)
+
+
+def protect_output(content: str) -> None:
+    """
+    If standard output is a file, let only its owner read it.
+
+    :param content: what the file has, for the warning if that fails.
+    """
+    try:
+        descriptor = sys.stdout.fileno()
+        mode = os.fstat(descriptor).st_mode
+    except (AttributeError, OSError):  # It is closed, or no file of the system.
+        return
+    if stat.S_ISREG(mode) and mode & 0o077:
+        try:
+            os.fchmod(descriptor, mode & 0o700)
+        except OSError as error:
+            warn(f"other users may read the file, which has {content}: {error}")
 
 
 def standard_input() -> BinaryIO:

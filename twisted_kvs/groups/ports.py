@@ -13,6 +13,7 @@ from twisted.internet.defer import Deferred
 
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.keys.databases import in_words
+from twisted_kvs.core.messages.exports import ExportOptions
 from twisted_kvs.core.messages.requests import WatchOptions
 from twisted_kvs.node_api import NodeApi
 from twisted_kvs.slots import slot_of_key
@@ -23,6 +24,7 @@ from twisted_kvs.web.port.request import HttpRequest
 
 from .catalogs import serve_catalog
 from .connections import GroupConnections
+from .exports import GroupExports, MergedExport
 from .feeds import GroupFeeds, MergedFeed
 from .lists import AllGroups, serve_lists
 from .machine_api import machine_operations
@@ -73,6 +75,9 @@ class ConnectedGroups(NamedTuple):
         await feed.begin()
         return Stream(feed, LINES)
 
+    async def export(self, options: ExportOptions, tokens: Sequence[str]) -> Stream:
+        return await MergedExport(self.connections, self.parts).open(options, tokens)
+
 
 def make_ports(
     node: NodeApi, port: HttpPort, connections: GroupConnections
@@ -88,6 +93,7 @@ def make_ports(
     serve_lists(connections, node)
     serve_catalog(connections, node)
     GroupFeeds(connections, node)
+    GroupExports(connections, node)
     router = GroupRouter(connections, port.match, machine_operations(connections))
     number, groups = connections.slot_range
     header_line = f"{GROUPS_HEADER}: {groups}; {node.me}"

@@ -2,7 +2,7 @@
 The interfaces by which HTTP endpoints reach the other groups (shards) of a machine.
 
 Each group has its own process.  A process relays a request for another group's key, and
-asks all groups for a listing, a change feed or a bulk load.
+asks all groups for a listing, a change feed, a backup or a bulk load.
 
 Rules: G4, relay; G5, payloads with parts; G6, several keys.
 """
@@ -14,6 +14,7 @@ from typing import Protocol
 
 from twisted.internet.defer import Deferred
 
+from twisted_kvs.core.messages.exports import ExportOptions
 from twisted_kvs.core.messages.requests import WatchOptions
 from twisted_kvs.core.payload import Payload
 
@@ -63,3 +64,6 @@ class OtherGroups(Protocol):
         :param tokens: the encoded causal payloads of the request.
         :param ends: whether the feed ends when the reader has caught up.
         """
+
+    async def export(self, options: ExportOptions, tokens: Sequence[str]) -> Stream:
+        """Take a snapshot of each group, and return their backups as one."""

@@ -1,34 +1,38 @@
 """
 ``kvs export``: backups, and copies into a Redis.
 
-A backup is a file with the lines of ``GET /v1/watch?all=true``.
+A backup is a file with the lines of ``GET /v1/export``.
 """
 
 from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Iterable, Iterator
 from contextlib import closing
 from itertools import chain
 from typing import Any
 
 import click
 
-from twisted_kvs.cli.client_options import flag, with_client
+from twisted_kvs.cli.client_options import Incomplete, flag, with_client
 from twisted_kvs.cli.progress import Progress
-from twisted_kvs.cli.terminal import echo, is_terminal
+from twisted_kvs.cli.terminal import echo, is_terminal, protect_output
 from twisted_kvs.client import Client, backup
 from twisted_kvs.client.copying import expiries
-from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.core.errors import BadRequest, KVSError
 from twisted_kvs.transfer.backups.files import (
     increment_header,
     read_backup,
 )
-from twisted_kvs.transfer.backups.output import replace_file
+from twisted_kvs.transfer.backups.output import has_key, has_saved_keys, replace_file
 from twisted_kvs.transfer.redis_connection import looks_like_url, parse_url
 from twisted_kvs.transfer.redis_format import as_commands
 
 from .moving import RedisTransfer, parse_tls, replace_option, tls_options
+
+INCOMPLETE = ".incomplete"
+"""Ends the name of a backup that lacks something, and is better than none."""
 
 
 @click.command()
@@ -39,8 +43,9 @@ from .moving import RedisTransfer, parse_tls, replace_option, tls_options
     metavar="FILE",
     default="-",
     help="Save it in FILE, with mode 600.  An existing FILE is replaced only by a "
-    "complete backup.",
+    "complete backup; an incomplete one becomes FILE.incomplete.",
 )
+@flag("--allow-empty", "Let a backup without keys replace a FILE that has some.")
 @click.option(
     "--since",
     metavar="FILE",
@@ -71,6 +76,7 @@ def export(
     prefix: str,
     *,
     output: str,
+    allow_empty: bool,
     since: str | None,
     winners: bool,
     form: str,
@@ -84,14 +90,14 @@ def export(
     Print or save a backup of the keys that begin with PREFIX.
 
     To save it: kvs export --output monday.  Without PREFIX, it has all keys, in all
-    databases, and all functions.  Clients can go on meanwhile.
+    databases, and all functions.  It shows one moment, and clients can go on meanwhile.
 
     To keep a Redis up to date: kvs export --follow redis://HOST.
     """
     if replace and not follow:
         raise click.UsageError("--replace needs --follow")
     if follow or verify:
-        has_others = output != "-" or since or winners or form != "lines"
+        has_others = output != "-" or since or winners or allow_empty or form != "lines"
         if has_others or (follow and verify) or "://" not in prefix:
             mode = "--follow" if follow else "--verify"
             raise click.UsageError(f"{mode} takes only a URL, such as redis://HOST")
@@ -129,26 +135,74 @@ def export(
             )
         checkpoint = previous.checkpoint
         header = [increment_header(checkpoint)]
-    everything = form == "lines" and not winners
     # Show no progress while the backup itself is printed to a terminal.
     is_printed = output == "-"
     is_shown = is_terminal(sys.stderr) and not (is_printed and is_terminal(sys.stdout))
     with closing(Progress("exporting", is_shown=is_shown)) as progress:
-        pieces = progress.counted(
+        saving = _Saving(output, progress, may_be_empty=allow_empty)
+        everything = form == "lines" and not winners
+        pieces = saving.examined(
             backup.export(
                 client,
                 prefix,
                 since=checkpoint,
                 everything=everything,
-                warn=progress.warn,
+                warn=saving.warn,
             )
         )
-        pieces = chain(header, as_commands(pieces) if form == "resp" else pieces)
-        if is_printed:
-            for piece in pieces:
-                echo(piece, nl=False)
-        else:
-            replace_file(output, pieces)
+        saving.save(chain(header, as_commands(pieces) if form == "resp" else pieces))
+
+
+class _Saving:
+    """Prints or saves one backup, and ends with status 5 unless it is complete."""
+
+    def __init__(self, output: str, progress: Progress, *, may_be_empty: bool) -> None:
+        self._output, self._progress = output, progress
+        self._may_be_empty = may_be_empty
+        self._has_begun = self._is_full = self._has_keys = self._has_flaws = False
+
+    def warn(self, flaw: str) -> None:
+        self._has_flaws = True
+        self._progress.warn(flaw)
+
+    def examined(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
+        """Pass the lines of the backup through, and note what they have."""
+        for piece in self._progress.counted(pieces):
+            self._has_begun = True
+            self._is_full = self._is_full or piece.startswith(backup.RESET)
+            self._has_keys = self._has_keys or has_key(piece)
+            yield piece
+
+    def save(self, pieces: Iterable[bytes]) -> None:
+        output = self._output
+        try:
+            if output == "-":
+                protect_output("the backup")
+                for piece in pieces:
+                    echo(piece, nl=False)
+            else:
+                replace_file(output, pieces, self._suffix)
+        except (KVSError, OSError) as error:
+            if isinstance(error, BrokenPipeError) or not self._has_begun:
+                raise
+            left = "the output is no backup" if output == "-" else "nothing is saved"
+            raise Incomplete(f"{error}; {left}") from None
+        if self._has_flaws:
+            where = f"; it is saved as {os.path.realpath(output)}{INCOMPLETE}"
+            raise Incomplete(
+                f"the backup is incomplete{'' if output == '-' else where}"
+            )
+
+    def _suffix(self) -> str:
+        if self._has_flaws:
+            return INCOMPLETE
+        is_empty = self._is_full and not self._has_keys
+        if is_empty and not self._may_be_empty and has_saved_keys(self._output):
+            raise Incomplete(
+                f"the cluster has no keys to save, but {self._output} has some, and "
+                "stays as it is; to replace it all the same, add --allow-empty"
+            )
+        return ""
 
 
 def _check_prefix(client: Client, url: str) -> None:

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import os
-import stat
-import sys
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -22,7 +20,7 @@ from twisted_kvs.cli.link_options import (
     rule_options,
     rule_warnings,
 )
-from twisted_kvs.cli.terminal import echo, warn
+from twisted_kvs.cli.terminal import echo, protect_output, warn
 from twisted_kvs.client.connections.nodes import NodeAddress
 from twisted_kvs.core.auth.access_tokens import check_name
 from twisted_kvs.core.auth.auth_secrets import parse_auth_file
@@ -134,7 +132,7 @@ def add(
         if directory:
             _write(files, Path(directory))
         else:
-            _protect_output()
+            protect_output("a token")
             echo(files[names[0]])
 
 
@@ -180,20 +178,6 @@ def _write(files: Mapping[str, str], directory: Path) -> None:
         if len(files) == 1
         else f"wrote {len(files):,} files to {directory}"
     )
-
-
-def _protect_output() -> None:
-    """If standard output is a file, let only its owner read it."""
-    try:
-        descriptor = sys.stdout.fileno()
-        mode = os.fstat(descriptor).st_mode
-    except (AttributeError, OSError):  # It is closed, or no file of the system.
-        return
-    if stat.S_ISREG(mode) and mode & 0o077:
-        try:
-            os.fchmod(descriptor, mode & 0o700)
-        except OSError as error:
-            warn(f"other users may read the file, which has a token: {error}")
 
 
 def _missing_names(

@@ -1,11 +1,11 @@
 """
-Reads the consumer groups of a stream chunk by chunk, for an export.
+Reads the consumer groups of a stream chunk by chunk, for a backup or a live copy.
 
-Workers go on while an export runs.  If it read a group's pending entries before the
+Workers go on while a live copy runs.  If it read a group's pending entries before the
 group's last delivered id, an entry that is delivered in between would be neither
 pending nor undelivered in the copy.
 
-So an export reads the entries first, then the last delivered id of a group, then its
+So the copy reads the entries first, then the last delivered id of a group, then its
 pending entries.  An entry only moves from undelivered to pending to acknowledged, so in
 this order the copy has each entry in its current state, or in an earlier state.
 

@@ -316,6 +316,11 @@ class LocalQueries:
         parts = replace(self._parts, holds=None, reads=None)
         return _plain_context(parts, self._durable, 0)
 
+    def context_of(self, state: StateReader) -> StepContext:
+        """Return the context for internal reads of another state, with the time 0."""
+        parts = replace(self._parts, holds=None, reads=None, open_values=None)
+        return _plain_context(parts, state, 0)
+
     def _with_items(self, shown: Version, *, begins: bool = False) -> bytes | None:
         """
         Return a version's value.  For a paged collection, return its packed items
@@ -468,12 +473,16 @@ class LocalQueries:
         entry = self.entry(key, siblings, values=False)
         return replace(entry, value=CollectionChunk.of(value).pack()), patch
 
-    def whole_entry(self, key: str, siblings: Antichain) -> Entry:
+    def whole_entry(
+        self, key: str, siblings: Antichain, *, values: bool = True
+    ) -> Entry:
         """
         Return the entry of a key with the values of all siblings, also the losing ones,
         as a backup needs them.
+
+        :param values: False leaves out the value that reads show.
         """
-        entry = self.entry(key, siblings, values=True)
+        entry = self.entry(key, siblings, values=values)
         if len(siblings) < 2:
             return entry
         versions, omitted = hidden_versions(siblings)

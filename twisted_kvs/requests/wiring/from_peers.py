@@ -80,6 +80,7 @@ class PeerParts(Parts):
         replication.large_values.register(answerers)
         eviction.outdated.register(answerers)
         self.forwarded.register(answerers)
+        reading.export_sources.register(answerers)
         routing.voter.register(answerers)
         writing.blocked.register(answerers)
         redis.confirmations.register(answerers)

@@ -66,7 +66,9 @@ class CleanupTimer:
             self._log.warn(
                 "the write-ahead log grows, and keeps deleted values, because {reader} "
                 "reads the database; that began at least {seconds:.0f} s ago",
-                reader="a transfer to a peer" if self.snapshots else "another program",
+                reader="an export or a transfer to a peer"
+                if self.snapshots
+                else "another program",
                 seconds=READER_WARNING_S - IDLE_AFTER_S,
             )
         if not (self._has_committed or self.is_maintaining() or self.snapshots):

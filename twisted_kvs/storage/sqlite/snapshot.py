@@ -100,6 +100,20 @@ class SqliteSnapshot:
         """The store's checksum, and how many staged versions are still to be folded."""
         return self._tally.result
 
+    @property
+    def tally(self) -> Tally:
+        """Says which stages and versions the snapshot's commit shows."""
+        return self._tally
+
+    @property
+    def is_open(self) -> bool:
+        return self._connection is not None
+
+    @property
+    def connection(self) -> StoreConnection:
+        """The connection with the read transaction; use it within one turn."""
+        return self._open_connection
+
     @reads
     def missing(
         self,

@@ -7,25 +7,55 @@ Invariant: the path names either the old file or the complete and synced new one
 from __future__ import annotations
 
 import os
+import re
 import secrets
 import signal
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import FrameType
 
 from twisted_kvs.core.errors import BadRequest
 
+from .files import content_of
+
 _MODE = 0o600
 """The permissions of a backup file: private, as it has all values unencrypted."""
 _EXIT_SIGNALS = signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT
 _OPEN_FILES = "/proc/self/fd"
+_KEY = re.compile(rb'"type": ?"key", ?"(?!key": ?"~link:)|\*2\r\n\$6\r\nSELECT\r\n')
+"""The start of a key in either format of ``kvs export``.  The records of links do not
+count, because an empty node writes them by itself."""
+_KEY_BYTES_MAX = 40
 
 
-def replace_file(path: str, pieces: Iterable[bytes]) -> None:
+def has_key(text: bytes) -> bool:
+    """Return whether some lines or commands of an export have a key."""
+    return bool(_KEY.search(text))
+
+
+def has_saved_keys(path: str) -> bool:
+    """Return whether a file is an export with keys, or may be one."""
+    before = b""
+    try:
+        for piece in content_of(path) if os.path.exists(path) else ():
+            # Drop the zeros of UTF-16.
+            if has_key(text := before + piece.replace(b"\0", b"")):
+                return True
+            before = text[-_KEY_BYTES_MAX:]
+    except (BadRequest, OSError):
+        return True
+    return False
+
+
+def replace_file(
+    path: str, pieces: Iterable[bytes], suffix: Callable[[], str] = lambda: ""
+) -> None:
     """
     Write a file atomically: it replaces the old file only after the last chunk.
 
+    :param suffix: called after the last chunk.  It returns what to add to the file's
+        name, so that the old file stays; it may also raise, so that nothing is saved.
     :raises BadRequest: before the first chunk is read, if no file can be made there.
     :raises OSError: if writing fails.
     """
@@ -47,14 +77,13 @@ def replace_file(path: str, pieces: Iterable[bytes]) -> None:
                 raise BadRequest(f"cannot write {path}: {error.strerror}") from None
             with open(descriptor, "wb") as file:
                 file.writelines(pieces)
+                name = target.name + suffix()
                 file.flush()
                 os.fsync(descriptor)
                 if not os.fstat(descriptor).st_nlink:
                     unnamed = f"{_OPEN_FILES}/{descriptor}"
                     os.link(unnamed, temporary, dst_dir_fd=directory)
-            os.replace(
-                temporary, target.name, src_dir_fd=directory, dst_dir_fd=directory
-            )
+            os.replace(temporary, name, src_dir_fd=directory, dst_dir_fd=directory)
             os.fsync(directory)
         except OSError as error:
             raise OSError(f"cannot write {path}: {error.strerror}") from None

@@ -160,10 +160,10 @@ def results_of(packed: bytes) -> list[object] | KVSError | None:
     assert isinstance(outcome, list), outcome
     if isinstance(outcome[-1], KVSError):
         return _error_in_command(len(outcome) - 1, outcome[-1])
-    return list(map(_result, outcome))
+    return list(map(json_of_reply, outcome))
 
 
-def _result(reply: Reply) -> object:
+def json_of_reply(reply: Reply) -> object:
     """Convert a reply for JSON.  Maps become lists, so every object is ``Bytes``."""
     match reply:
         case bytes():
@@ -171,17 +171,17 @@ def _result(reply: Reply) -> object:
         case float() if math.isinf(reply):
             return str(reply)
         case Shaped(shape=Shape.STREAMS, items=items):
-            return _result([items[at : at + 2] for at in range(0, len(items), 2)])
+            return json_of_reply([items[at : at + 2] for at in range(0, len(items), 2)])
         case Shaped(shape=Shape.DECIMAL, items=[bytes(digits)]):
             return float(digits)
         case Shaped():
-            return None if reply.shape is Shape.MISSING else _result(reply.items)
+            return None if reply.shape is Shape.MISSING else json_of_reply(reply.items)
         case dict():
-            return _result([one for pair in reply.items() for one in pair])
+            return json_of_reply([one for pair in reply.items() for one in pair])
         case list():
             texts = [one for one in reply if isinstance(one, bytes)]
             # Check a list of texts in one piece, which is five times as fast.
             if len(texts) == len(reply) and is_readable(b" ".join(texts)):
                 return list(map(bytes.decode, texts))
-            return list(map(_result, reply))
+            return list(map(json_of_reply, reply))
     return reply

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 
 from twisted_kvs.core.causality import Actor, Dot
 from twisted_kvs.core.errors import BadRequest, KVSError
+from twisted_kvs.core.messages.exports import ExportOptions
 from twisted_kvs.core.messages.losses import LOSSES_MAX, AskLosses
 from twisted_kvs.core.messages.requests import (
     DELIMITERS_MAX,
@@ -25,6 +26,7 @@ _EXCLUDED_BY_KEY = frozenset(
 _PARAMETERS = (*sorted(_EXCLUDED_BY_KEY), "values", "db", "causal_payload")
 _FEED_FLAGS = "values", "all", "hidden", "follow"
 _FEED_PARAMETERS = "prefix", "since", *_FEED_FLAGS, "db", "causal_payload"
+_EXPORT_PARAMETERS = "prefix", "since", "hidden", "db", "causal_payload"
 _BOOLEANS = {"true": True, "false": False}
 _DOT = re.compile(r"([!-~]+#[0-9a-f]{16}):([1-9][0-9]{0,14})")
 
@@ -117,6 +119,22 @@ def parse_watch_options(query: bytes) -> tuple[WatchOptions, bool, str]:
     )
     should_end = not _boolean(fields, "follow")
     return watch_options, should_end, fields.get("causal_payload", "")
+
+
+def parse_export_options(query: bytes) -> tuple[ExportOptions, str]:
+    """
+    Parse the query of ``GET /v1/export``: what to save, and the causal payload.
+
+    :raises KVSError: as ``parse_watch_options`` does.
+    """
+    database, pairs = _pairs(query)
+    fields = parsing.by_name(pairs, _EXPORT_PARAMETERS)
+    options = ExportOptions(
+        prefix=_to_stored("prefix", prefix_in, database, fields.get("prefix", "")),
+        since=fields.get("since", ""),
+        hidden=_boolean(fields, "hidden"),
+    )
+    return options, fields.get("causal_payload", "")
 
 
 def _boolean(fields: Mapping[str, str], name: str, *, default: str = "true") -> bool:
