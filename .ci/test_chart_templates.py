@@ -550,6 +550,38 @@ class BackupTests(ChartCase):
                 self.assertIn(said, done.stdout + done.stderr)
                 self.assertEqual(sorted(place.iterdir()), old)
 
+    def test_good_backups_stay(self) -> None:
+        """Neither an incomplete backup nor an empty one uses up a good one."""
+        objects = self.render(QUICK, "backup.enabled=true,backup.keep=1")
+        *program, _, keep = pod(objects, "CronJob")["containers"][0]["command"]
+        place, fake = self.parent / "backups", self.parent / "kvs"
+        fake.write_text(
+            '#!/bin/sh\n[ "$1" = export ] || exit 0\n'
+            'echo "$LINE" > "$3$SUFFIX"\n[ -z "$SUFFIX" ] || exit 5\n',
+            "utf-8",
+        )
+        fake.chmod(0o700)
+        place.mkdir()
+        key = '{"type":"key","key":"k"}'
+        good = place / "2001-01-01T031700Z.backup"
+        good.write_text(key, "utf-8")
+        (place / "2001-01-02T031700Z.backup.incomplete").touch()
+        for line, suffix, status, left in (
+            ('{"type":"key","key":"~link:version"}', "", 5, [".backup", ".incomplete"]),
+            (key, ".incomplete", 5, [".backup", ".incomplete"]),
+            (key, "", 0, [".backup"]),
+        ):
+            path = f"{self.parent}:{os.environ['PATH']}"
+            done = subprocess.run(
+                [*program, place, keep],
+                env={"PATH": path, "LINE": line, "SUFFIX": suffix},
+                capture_output=True,
+                check=False,
+            )
+            self.assertEqual(done.returncode, status, done.stderr)
+            self.assertEqual([one.suffix for one in sorted(place.iterdir())], left)
+            self.assertEqual(good.exists(), bool(status))
+
 
 class BalancerTests(ChartCase):
     """HAProxy leads Redis clients to the primary."""

@@ -13,7 +13,7 @@ from tests.selection import slow
 from twisted_kvs.cli.commands.conflicts import explain
 from twisted_kvs.cli.commands.keys import key_fields
 from twisted_kvs.client import backup
-from twisted_kvs.commands import collection_chunks, list_chunks
+from twisted_kvs.commands import collection_chunks, exported_parts, list_chunks
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.transfer.redis_format import as_commands
 
@@ -33,6 +33,8 @@ class CollectionCase(SynchronousTestCase):
         self.patch(collection_chunks, "ITEMS_MAX", 300)
         self.patch(collection_chunks, "CHUNK_ITEMS", 100)
         self.patch(list_chunks, "CHUNK_ITEMS", 100)
+        self.patch(exported_parts, "ITEMS_MAX", 300)
+        self.patch(exported_parts, "CHUNK_ITEMS", 100)
         self.world = World()
         self.world.start(4)
         self.kvs = self.connect()
@@ -98,7 +100,7 @@ class BackupTests(CollectionCase):
 
     def test_there_and_back(self) -> None:
         """Items and TTLs return, and replace what the keys have got meanwhile."""
-        self.patch(backup, "LINE_ITEMS_MAX", 70)
+        self.patch(exported_parts, "ELEMENTS_MAX", 70)
         self.kvs.run(["SADD", "binary", b"\xff", *range(400)], ["EXPIRE", "hash", 900])
         before = {key: self.kvs.read(key) for key in [*VALUES, "binary"]}
         self.world.wait(lambda: False, 0.2)
@@ -116,8 +118,7 @@ class BackupTests(CollectionCase):
 
     def test_empty_pages(self) -> None:
         """An export goes on after pages whose items were all removed."""
-        self.patch(collection_chunks, "ITEMS_MAX", 1)
-        self.patch(list_chunks, "PART_LEAVES", 1)
+        self.patch(exported_parts, "LEAVES_MAX", 1)
         self.kvs.remove_members("set", *VALUES["set"][3:])
         saved = list(backup.export(self.kvs, "set"))
         self.kvs.delete("set")

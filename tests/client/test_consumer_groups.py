@@ -130,7 +130,7 @@ class GroupBackupTests(SynchronousTestCase):
             saved.append(piece)
         backup.load(self.kvs, saved)
         self.add(3, 4)
-        self.assertEqual(self.read("a", 9), ["3-0"])
+        self.assertEqual(self.read("a", 9), ["1-0", "2-0", "3-0"])
 
     def test_a_late_entry(self) -> None:
         """The copy delivers an entry that has arrived behind the last delivered id."""

@@ -358,7 +358,7 @@ class CallTests(GroupsCase):
                 lambda kvs: kvs.incr("n"),
                 lambda kvs: kvs.update(KEY, len),
                 lambda kvs: list(kvs.keys()),
-                lambda kvs: list(export(kvs)),
+                lambda kvs: list(export(kvs, warn=len)),
                 lambda kvs: load(kvs, [b'{"key": "k", "value": 1}\n']),
             ):
                 kvs = self.connect(HOST, SECOND, payload=given)

@@ -116,7 +116,7 @@ class BackupTests(SequenceCase):
         line = b'{"key":"q","kind":"list","value":["%b"],"hidden":[{"value":1e400}]}'
         backup.load(self.kvs, [line % (b"x" * 3000)])
         saved = b"".join(backup.export(self.kvs))
-        self.assertIn(b'xx"],"hidden":[{"value":1e400}]}', saved)
+        self.assertIn(b'xx"],"siblings":2,"hidden":[{"value":1e400}]}', saved)
 
     def test_a_busy_queue(self) -> None:
         """Pops do not make the export skip a job, and pushes do not prolong it."""
@@ -129,7 +129,7 @@ class BackupTests(SequenceCase):
         self.assertEqual(self.kvs.get("q"), JOBS)
 
     def test_emptied_meanwhile(self) -> None:
-        """A queue that is emptied before its turn is saved as deleted."""
+        """A queue that is emptied before its turn is saved as it was."""
         self.kvs.run(["RPUSH", "r", *JOBS[:200]], ["EXPIRE", "r", 900])
         saved = []
         for piece in backup.export(self.kvs):
@@ -138,7 +138,7 @@ class BackupTests(SequenceCase):
                 self.kvs.delete("r")
         self.kvs.put("r", "old")
         backup.load(self.kvs, saved)
-        self.assertIsNone(self.kvs.get("r"))
+        self.assertEqual(self.kvs.get("r"), JOBS[:200])
 
     def test_keep(self) -> None:
         """The first line decides for the whole list, whatever workers do meanwhile."""
@@ -181,7 +181,7 @@ class BackupTests(SequenceCase):
         ]
 
         def interrupted() -> Iterator[bytes]:
-            for piece in saved:
+            for piece in b"".join(saved).splitlines(keepends=True):
                 if b'"job 1000"' in piece:
                     world.wait(lambda: False, 0.5)
                     world.cluster.pause(primary)

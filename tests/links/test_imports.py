@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
 from twisted.internet.defer import ensureDeferred
+from twisted.internet.task import deferLater
 
 from tests.links.chain import RULES
 from tests.selection import slow
@@ -21,10 +22,12 @@ from twisted_kvs.client import backup
 from twisted_kvs.core.errors import BadRequest, ConditionFailed, OwnedByLink
 from twisted_kvs.core.keys.link_pause import CHECK, PAUSE
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
+from twisted_kvs.core.messages.exports import ExportBatch
 from twisted_kvs.links.calls.queues import Accept, Batch
 from twisted_kvs.links.ends.pauses import unpaused
 from twisted_kvs.links.ends.queues import QueueEnd
 from twisted_kvs.links.ends.store import LinkStore
+from twisted_kvs.requests.export.exports import Export
 from twisted_kvs.transfer.backups import files
 from twisted_kvs.transfer.loads import resumed_loads
 from twisted_kvs.transfer.redis_format import as_commands
@@ -215,26 +218,48 @@ class RunningOfficeTests(ImportCase):
 
         self.chain.loses = loses
 
-    def test_batch_that_arrives_during_the_export(self) -> None:
-        """
-        The backup's list has such a batch, but the queue's record in the backup does
-        not.  After a restore, the batch is not delivered a second time.
-        """
-        self.order(*LONG)
-        self.lose_next_confirmation()
-        fetch = backup._BackupLines._fetch
-
-        def fetch_later(*arguments: Any) -> Iterator[bytes]:
-            self.order("new")
-            return fetch(*arguments)
-
-        self.patch(backup._BackupLines, "_fetch", fetch_later)
-        lines = self.export()
+    def restore_and_heal(self, lines: list[bytes]) -> None:
         self.office.restore()
         self.advance(5)
         self.kvs_import(lines)
         self.chain.heal()
         self.advance(60)
+
+    def test_batch_that_arrives_during_the_export(self) -> None:
+        """Neither the list nor the record of the backup has it, so it is sent again."""
+        self.order(*LONG)
+        self.lose_next_confirmation()
+        read, arriving = Export.next, ["new"]
+
+        async def read_later(export: Export) -> ExportBatch:
+            if arriving:
+                self.shop("LPUSH", "orders", arriving.pop())
+                await deferLater(export._owner._runtime.clock, 1)
+            return await read(export)
+
+        self.patch(Export, "next", read_later)
+        lines = self.export()
+        self.assertIn(b"new", self.office.queue("orders"))
+        self.assertNotIn(b'"new"', b"".join(lines))
+        self.restore_and_heal(lines)
+        self.assertEqual(self.office.queue("orders").count(b"new"), 1)
+        self.assertEqual(self.holds(), {})
+
+    def test_unsettled_queue_of_0_9_0(self) -> None:
+        """
+        The list of such a backup has a batch that the queue's record lacks.  After a
+        restore, the batch is not delivered a second time.
+        """
+        self.order(*LONG)
+        self.lose_next_confirmation()
+        *earlier, end = self.export()
+        self.order("new")
+        lines = [line for line in earlier if b'"kind":"list"' not in line]
+        lines += [line for line in self.export() if b'"kind":"list"' in line]
+        keys = [json.loads(line).get("key", "") for line in lines]
+        [record] = [k for k in keys if k.startswith("~link:queue:") and "orders" in k]
+        mark = {"type": "checkpoint", "links": "pause", "unsettled": record}
+        self.restore_and_heal([*lines, text(mark), end])
         self.assertEqual(self.office.queue("orders").count(b"new"), 1)
         self.assertEqual(self.holds()["send"].repeats, 1)
 

@@ -10,22 +10,31 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import closing
+from itertools import count
 
-from twisted_kvs.core.errors import KVSError, NotFound, Unanswered, error_of
+from twisted_kvs.core.errors import KVSError, NotFound, NotServing, Unanswered, error_of
 
 from .blocking import BlockingConnection, Client
 from .connections.http1 import BODY_BYTES_MAX, BadResponse, Response
 from .connections.pool import CLOSED, reason
-from .errors import NoNodeReached
-from .protocol.session import ANSWER_S, Call, describe_failures, quote
+from .protocol.session import (
+    ANSWER_S,
+    Actions,
+    Call,
+    NodeAnswer,
+    Pause,
+    describe_failures,
+    quote,
+)
 from .results import Value, decode_json, decode_key, encode_fields
 
 SILENT_S = 30.0
 """A node that sends nothing for this long has failed; a proxy gives up on its replica
 before that."""
+RETRY_S = 0.25
 OLD_NODE = (
-    "it runs 0.9.0 or an older release, which cannot save a backup of one moment; ask an "
-    "updated node, or stop the clients and use the kvs of that release"
+    "it runs 0.9.0 or older, which cannot save a backup of one moment; ask an updated "
+    "node, or stop the clients and use the kvs of that release"
 )
 _KEY, _CHECKPOINT = b'{"type":"key"', b'{"type":"checkpoint"'
 _OMITTED = b',"omitted":'
@@ -47,7 +56,7 @@ class ExportStream:
         """
         Yield the backup in pieces of whole lines, without ``last_line``.
 
-        :raises NoNodeReached: if no node begins the backup.
+        :raises NoNodeReached: if no node answers.
         :raises KVSError: if the nodes refuse it, or it breaks off.
         """
         connection, response = self._begin()
@@ -86,30 +95,29 @@ class ExportStream:
         pairs = [f"{name}={quote(text)}" for name, text in query.items() if text]
         # The caller's earlier requests have chosen the side of a partition.
         call = Call("GET", f"/v1/export?{'&'.join(pairs)}".rstrip("?"), any_side=True)
-        failures: dict[str, str] = {}
-        for _ in range(len(session.nodes)):
+        until, failures = client._now() + session.timeout_s, dict[str, str]()
+        for tries in count(1):
             node, connection = client._connect_to_any()
-            response, is_complete = Response(), False
+            response = Response()
             try:
                 connection.send(session.encode(call, node, payload), ANSWER_S)
+                is_complete = False
                 while not (response.status == 200 or is_complete):
                     is_complete = _receive(connection, response)
-            except (OSError, BadResponse) as error:
-                failures[node.url] = reason(error)
-            else:
                 if response.status == 200:
                     return connection, response
-            connection.close()
-            if is_complete:
+                connection.close()
                 answer = session.decode(call, node, response, (*payload.split(","),))
-                if isinstance(answer, KVSError):
-                    failures[node.url] = str(answer)
-                elif isinstance(answer.error, NotFound):
-                    failures[node.url] = OLD_NODE
-                else:
-                    raise answer.error or Unanswered(f"got status {response.status}")
+                failures[node.url] = _why_not_here(answer)
+            except (OSError, BadResponse) as error:
+                connection.close()
+                failures[node.url] = reason(error)
             session.nodes.mark_failed(node)
-        raise NoNodeReached(f"no node exports: {describe_failures(failures)}")
+            if tries % len(session.nodes) == 0:
+                if client._now() >= until or {*failures.values()} == {OLD_NODE}:
+                    break
+                client._run(pause(RETRY_S))
+        raise NotServing(f"no node exports: {describe_failures(failures)}")
 
     def _examine(self, lines: bytes) -> bytes:
         """Note what some lines say about the backup; return those to pass on."""
@@ -131,6 +139,20 @@ class ExportStream:
         self._client._session.learn(payload, instead_of=(), stale=False)
         self.last_line = encode_fields(fields) + b"\n"
         return lines[:start]
+
+
+def pause(seconds: float) -> Actions[None]:
+    """Wait, as an action of a client."""
+    yield Pause(seconds)
+
+
+def _why_not_here(answer: NodeAnswer | KVSError) -> str:
+    """Return why a node does not export; raise an error that all nodes would give."""
+    if isinstance(answer, KVSError):
+        return str(answer)
+    if isinstance(answer.error, NotFound):
+        return OLD_NODE
+    raise answer.error or Unanswered("the node has answered, but not with a backup")
 
 
 def _receive(connection: BlockingConnection, response: Response) -> bool:

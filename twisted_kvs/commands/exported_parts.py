@@ -69,9 +69,12 @@ def _collection_parts(
     while True:
         tree = PageTree(head.key, state, reader.siblings, reader.rows)
         # Try to fit all items into one line, which an import writes atomically.
-        may_be_whole = not path and tree.paging.count <= ITEMS_MAX
+        is_small = tree.paging.size <= BYTES_MAX or tree.paging.is_rough
+        may_be_whole = not path and tree.paging.count <= ITEMS_MAX and is_small
         limits = (
-            (ITEMS_MAX + 1, BYTES_MAX) if may_be_whole else (CHUNK_ITEMS, CHUNK_BYTES)
+            (ITEMS_MAX + 1, BYTES_MAX + 1)
+            if may_be_whole
+            else (CHUNK_ITEMS, CHUNK_BYTES)
         )
         items, expiries, path = _scan(tree, path, wall_us, *limits)
         is_whole = may_be_whole and not path and len(items) <= ITEMS_MAX

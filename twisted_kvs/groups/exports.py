@@ -132,10 +132,10 @@ class MergedExport:
 
     async def _read(self) -> BackupPiece:
         group = self._unread_groups[0]
-        lines, is_last = await self._connections.call(group, NEXT, self._reader)
-        if is_last:
+        piece = await self._connections.call(group, NEXT, self._reader)
+        if piece.is_last:
             self._connections.notify(self._unread_groups.pop(0), CLOSE, self._reader)
-        return BackupPiece(lines, not self._unread_groups)
+        return BackupPiece(piece.lines, not self._unread_groups)
 
     def _close(self) -> None:
         for group in self._unread_groups:

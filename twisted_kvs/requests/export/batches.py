@@ -1,9 +1,9 @@
 """
 Reads the keys of a backup from one snapshot of the store, batch by batch.
 
-A worker runs ``LMOVE wait active RIGHT LEFT`` all the time, and both lists are long.  An
-export that read ``active`` and later ``wait`` would find some jobs in neither list.  To
-read the changed lists again, as the change feed does, would never end.  So all keys,
+A worker runs ``LMOVE wait active RIGHT LEFT`` all the time, and both lists are long.
+An export that read ``active`` and later ``wait`` would find some jobs in neither list.
+To read the changed lists again, as the change feed does, would never end.  So all keys,
 with their rows, and the libraries of functions come from one ``FrozenStore``.
 
 ``Feed`` chooses the keys: all of them, or those that have changed since a checkpoint.
@@ -140,7 +140,7 @@ class BackupBatches:
         assert head is not None
         is_expired, count = 0 < entry.expires <= self._wall_us, 0
         for part in () if is_expired else parts_of(self._context, head, self._wall_us):
-            yield part and (entry, part)
+            yield None if part is None else (entry, part)
             if part is not None:
                 entry, count = replace(entry, hidden=(), omitted=0), count + 1
         if not count:

@@ -73,7 +73,7 @@ class Exports:
         if options.since:
             self._tokens.read_checkpoint(options.since, prefix=options.prefix)
         await self._forwarder.ready()
-        members, reason = self._members, "it reaches no replica that has caught up"
+        members, reason = self._members, "it reaches no replica that serves"
         names = [members.me] if self._watches.serves else []
         for name in self._forwarder.targets():
             if members.peer(name).speaks >= EXPORT_PROTOCOL:

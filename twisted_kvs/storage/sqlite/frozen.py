@@ -9,8 +9,8 @@ the snapshot would let a slow reader fill the disk.
 
 So when the WAL has grown, ``FrozenStore`` copies the pages of its snapshot into a
 database of its own, and closes the snapshot.  That is many times faster than an export,
-and does not depend on the reader.  The copy is a file without a name in the data
-directory, so not even a crash leaves it behind.
+and does not depend on the reader.  The copy is a file in the data directory, which loses
+its name when it is complete.
 
 Invariant: all reads show the same commit, before, during and after the copy.
 
@@ -20,10 +20,9 @@ drives its copy.  The tests are in ``tests/storage/sqlite/test_frozen.py``.
 
 from __future__ import annotations
 
-import os
 import tempfile
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing
 from itertools import groupby
 from operator import itemgetter
 from pathlib import Path
@@ -52,49 +51,59 @@ NO_ROOM = (
     "the node has no room left for the writes that arrive during the export; free "
     "some space there, or export while clients write less"
 )
-_IN_MEMORY = ":memory:"
+_PREFIX = "kvs.export-"
 
 
-class _Copy(NamedTuple):
-    """A copy in the making."""
+class CopyPlace(NamedTuple):
+    """Where a store with a data directory copies its snapshots."""
 
-    backup: apsw.Backup
-    writer: StoreConnection
-    reader: StoreConnection
-    """Must not read before the copy is complete."""
+    directory: Path
+    close_later: Callable[[int], None]
+    """Closes a file on another thread.  To free a large one would block the reactor."""
+
+
+def remove_unfinished_copies(directory: Path) -> None:
+    """Delete what a crash during a copy has left in a data directory."""
+    for path in directory.glob(f"{_PREFIX}*"):
+        path.unlink()
 
 
 class FrozenStore(VersionReader):
     """The versions of one commit; each read raises ``SnapshotLost`` after ``close``."""
 
     def __init__(
-        self, snapshot: SqliteSnapshot, actors: ActorNumbers, directory: Path | None
+        self, snapshot: SqliteSnapshot, actors: ActorNumbers, place: CopyPlace | None
     ) -> None:
-        """:param directory: where a copy is made; None: in memory."""
-        self._snapshot, self._actors, self._directory = snapshot, actors, directory
+        """:param place: None: a copy is made in memory."""
+        self._snapshot, self._actors, self._place = snapshot, actors, place
         self.state, self._tally = snapshot.state, snapshot.tally
         connection = snapshot.connection
         self._by_liveness = is_indexed_by_liveness(connection)
         self._page_bytes: int = connection.pragma("page_size")
         self.size_bytes: int = self._page_bytes * connection.pragma("page_count")
         """The room that a copy needs."""
-        self._copying: _Copy | None = None
+        self._backup: apsw.Backup | None = None
+        self._file: tuple[int, Path] | None = None
+        """The descriptor and the path of the copy."""
+        self._is_copied = False
         self._copy: StoreConnection | None = None
 
     @property
     def has_copy(self) -> bool:
         """Whether a copy takes room, also one that is not complete."""
-        return bool(self._copying or self._copy)
+        return self._copy is not None
 
     @property
     def is_open(self) -> bool:
-        return self._copy is not None or self._snapshot.is_open
+        return self._is_copied or self._snapshot.is_open
 
     @property
     def _connection(self) -> StoreConnection:
         if not self.is_open:
             raise SnapshotLost(NO_ROOM)
-        return self._copy or self._snapshot.connection
+        if self._is_copied and self._copy is not None:
+            return self._copy
+        return self._snapshot.connection
 
     def copy_slice(self) -> bool:
         """
@@ -102,66 +111,62 @@ class FrozenStore(VersionReader):
 
         If the copy fails, reads go on in the snapshot.
         """
-        if self._copy is None and self._snapshot.is_open:
+        if self._snapshot.is_open:
             try:
-                self._copying = self._copying or self._begin_copy()
-                if not self._copying.backup.step(SLICE_BYTES // self._page_bytes):
+                backup = self._backup or self._begin_copy()
+                if not backup.step(SLICE_BYTES // self._page_bytes):
                     return True
-                self._use_copy(self._copying)
+                backup.finish()
+                self._use_copy()
             except (OSError, apsw.Error) as error:
                 if isinstance(error, apsw.Error) and is_damage(error):
                     self.cannot_read(error)
-        self._drop_unfinished_copy()
+        if not self._is_copied:
+            self._drop_copy()
         return False
 
-    def _begin_copy(self) -> _Copy:
-        with ExitStack() as opened:
-            if self._directory is None:
-                writer = reader = StoreConnection(_IN_MEMORY)
-                opened.callback(writer.close)
-            else:
-                descriptor, path = tempfile.mkstemp(".export", dir=self._directory)
-                try:
-                    os.close(descriptor)
-                    writer = opened.enter_context(closing(StoreConnection(path)))
-                    # The copy says that it has a WAL.  Only as an immutable database
-                    # can it be read without one, and without a name.
-                    reader = StoreConnection(
-                        f"{Path(path).as_uri()}?immutable=1",
-                        flags=apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_URI,
-                    )
-                    opened.callback(reader.close)
-                finally:
-                    os.unlink(path)
-            writer.pragma("page_size", self._page_bytes)
-            writer.pragma("journal_mode", "OFF")
-            writer.pragma("synchronous", "OFF")
-            backup = writer.backup("main", self._snapshot.connection, "main")
-            opened.pop_all()
-        return _Copy(backup, writer, reader)
+    def _begin_copy(self) -> apsw.Backup:
+        if self._place is not None:
+            descriptor, path = tempfile.mkstemp("", _PREFIX, self._place.directory)
+            self._file = descriptor, Path(path)
+        self._copy = StoreConnection(str(self._file[1]) if self._file else ":memory:")
+        self._copy.pragma("page_size", self._page_bytes)
+        self._copy.pragma("journal_mode", "OFF")
+        self._copy.pragma("synchronous", "OFF")
+        self._backup = self._copy.backup("main", self._snapshot.connection, "main")
+        return self._backup
 
-    def _use_copy(self, copy: _Copy) -> None:
-        copy.backup.finish()
-        copy.reader.pragma("cache_size", -SNAPSHOT_CACHE_KIB)
-        copy.reader.create_memtable()
-        copy.reader.show(self._snapshot.connection.memtable)
-        if copy.writer is not copy.reader:
-            copy.writer.close()
-        self._copy, self._copying = copy.reader, None
+    def _use_copy(self) -> None:
+        assert self._copy is not None
+        self._backup = None
+        if self._file is not None:
+            self._copy.close()
+            # The copy says that it has a WAL.  Only as an immutable database can it be
+            # read without one, and without a name.
+            uri = f"{self._file[1].absolute().as_uri()}?immutable=1"
+            flags = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_URI
+            self._copy = StoreConnection(uri, flags=flags)
+            self._file[1].unlink()
+        self._copy.pragma("cache_size", -SNAPSHOT_CACHE_KIB)
+        self._copy.create_memtable()
+        self._copy.show(self._snapshot.connection.memtable)
+        self._is_copied = True
         self._snapshot.close()
 
-    def _drop_unfinished_copy(self) -> None:
-        copy, self._copying = self._copying, None
-        for part in copy or ():
-            part.close(True)
+    def _drop_copy(self) -> None:
+        for part in self._backup, self._copy:
+            if part is not None:
+                part.close(True)
+        if self._file is not None and self._place is not None:
+            self._file[1].unlink(missing_ok=True)
+            self._place.close_later(self._file[0])
+        self._backup = self._copy = self._file = None
+        self._is_copied = False
 
     def close(self) -> None:
         """Release the snapshot and the copy; safe to call twice."""
-        self._drop_unfinished_copy()
+        self._drop_copy()
         self._snapshot.close()
-        copy, self._copy = self._copy, None
-        if copy is not None:
-            copy.close()
 
     def cannot_read(self, error: apsw.Error) -> None:
         """Report to the store that the database is damaged."""
