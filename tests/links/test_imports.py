@@ -243,7 +243,7 @@ class RunningOfficeTests(ImportCase):
         self.assertNotIn(b'"new"', b"".join(lines))
         self.restore_and_heal(lines)
         self.assertEqual(self.office.queue("orders").count(b"new"), 1)
-        self.assertEqual(self.holds(), {})
+        self.assertNotIn("send", self.holds())
 
     def test_unsettled_queue_of_0_9_0(self) -> None:
         """

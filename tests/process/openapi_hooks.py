@@ -57,6 +57,8 @@ def map_case(_context: HookContext, case: Any) -> Any:
             case.headers.pop("If-None-Match", None)
         if "delimiter" in (case.query or ()):
             case.query.pop("delimiters", None)
+        if case.path == "/v1/export" and case.query:
+            case.query.pop("since", None)  # Only a node can make a checkpoint.
         if "since" in (case.query or ()):
             case.query["since"] = "now"  # The fuzzer does not always keep to a format.
         if "key" in (case.query or ()):

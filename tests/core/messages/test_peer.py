@@ -48,7 +48,8 @@ class TagTests(SynchronousTestCase):
         self.assert_tags(
             PeerRequest,
             "AskEvicted AskLosses AskReceipts AskVote CountSubscribers DirectRead "
-            "Exchange Forward ForwardGets Hello Join NextPart Poll Preload "
+            "Exchange Forward ForwardGets Hello HoldExport Join NextBatch NextPart "
+            "OpenExport Poll Preload "
             "PreloadedPush Publish Pull Push Served SpeculativePush Tell TryCommit",
         )
 
@@ -56,8 +57,8 @@ class TagTests(SynchronousTestCase):
         """Answers keep their tags."""
         self.assert_tags(
             PeerAnswer,
-            "Call Committed DirectAnswer Evicted "
-            "ExchangeAnswer Forwarded HeldReceipts HelloAnswer JoinAnswer Losses "
+            "Call Committed DirectAnswer Evicted ExchangeAnswer ExportBatch "
+            "ExportOpened Forwarded Held HeldReceipts HelloAnswer JoinAnswer Losses "
             "PartAnswer PreloadAnswer PublishAnswer PullAnswer PushAnswer Refused "
             "ServedAnswer SubscriberCounts TellAnswer Vote",
         )

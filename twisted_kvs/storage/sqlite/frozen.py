@@ -9,8 +9,8 @@ the snapshot would let a slow reader fill the disk.
 
 So when the WAL has grown, ``FrozenStore`` copies the pages of its snapshot into a
 database of its own, and closes the snapshot.  That is many times faster than an export,
-and does not depend on the reader.  The copy is a file in the data directory, which loses
-its name when it is complete.
+and does not depend on the reader.  The copy is a file in the data directory, which
+loses its name when it is complete.
 
 Invariant: all reads show the same commit, before, during and after the copy.
 
