@@ -74,7 +74,7 @@ def overwrite(rng: random.Random) -> list[_Command]:
 class BusyCase(CommandCase):
     """Long lists and large hashes, between which clients move jobs and amounts."""
 
-    def start(self, nodes: int, k: int, **settings: str) -> list[str]:
+    def start(self, nodes: int, k: int, **settings: Any) -> list[str]:
         names = free_names(nodes)
         view = ",".join(names)
         start_all([self.node(one, K=str(k), VIEW=view, **settings) for one in names])
