@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import io
+import os
 import time
 from collections.abc import Callable
 from contextlib import redirect_stderr, redirect_stdout
@@ -16,6 +17,8 @@ from twisted.python.failure import Failure
 from twisted.python.monkey import MonkeyPatcher
 
 from tests.links.chain import Chain, Cluster
+from twisted_kvs.cli.client_options import Incomplete
+from twisted_kvs.cli.commands.export import INCOMPLETE, export
 from twisted_kvs.cli.main import main
 from twisted_kvs.client import Client
 from twisted_kvs.client.blocking import BlockingConnection
@@ -92,6 +95,13 @@ class Terminal(Client):
     def _open(self, node: object, timeout_s: float) -> BlockingConnection:
         socket: Any = _Socket(self)
         return _Connection(socket, self._now)
+
+    def save_backup(self, path: str) -> None:
+        """Run ``kvs export``; take its backup also if a member does not answer."""
+        try:
+            self.run_command(export, "--allow-empty", "--output", path)
+        except Incomplete:
+            os.replace(path + INCOMPLETE, path)
 
     def run_command(self, command: click.Command, *words: str) -> None:
         """Run a command of ``kvs`` in simulated time, and drop its output."""

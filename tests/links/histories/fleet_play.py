@@ -23,7 +23,6 @@ import msgspec
 from twisted.internet.defer import ensureDeferred
 
 from tests.links.chain import RULES, Cluster
-from twisted_kvs.cli.commands.export import export
 from twisted_kvs.cli.commands.restore import import_
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.errors import KVSError
@@ -349,7 +348,7 @@ class HarshFleetPlay(FleetPlay, HarshPlay):
         if self._copy is None:
             chain, path = self.chain, str(self._directory / "copy")
             self._await(chain.office)
-            Terminal(chain, chain.office).run_command(export, "--output", path)
+            Terminal(chain, chain.office).save_backup(path)
             self._copy = chain.start_test_node()
             self._await(self._copy)
             Terminal(chain, self._copy).run_command(import_, path)

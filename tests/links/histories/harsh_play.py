@@ -21,7 +21,6 @@ from random import Random
 from typing import Any, NamedTuple
 
 from tests.links.wire import Wire
-from twisted_kvs.cli.commands.export import export
 from twisted_kvs.cli.commands.link_unpause import unpause
 from twisted_kvs.cli.commands.restore import import_
 from twisted_kvs.core.errors import CapReached
@@ -248,7 +247,7 @@ class HarshPlay(Play):
         if self._choice is None:
             self._await(flow.source)
             path = str(self._directory / end)
-            Terminal(self.chain, flow.source).run_command(export, "--output", path)
+            Terminal(self.chain, flow.source).save_backup(path)
             waiting = flow.source.queue(flow.lists[0])
             self._backups[end] = _Backup(len(flow.pushed), waiting)
 
