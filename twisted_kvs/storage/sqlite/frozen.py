@@ -46,7 +46,7 @@ from .tables.migrations import is_indexed_by_liveness
 from .tables.schema import SNAPSHOT_CACHE_KIB
 
 SLICE_BYTES = 2 * 2**20
-"""How much one call of ``copy_slice`` copies; that takes about 3 ms."""
+"""How much one call of ``copy_slice`` copies; that takes about 5 ms."""
 NO_ROOM = (
     "the node has no room left for the writes that arrive during the export; free "
     "some space there, or export while clients write less"
