@@ -88,7 +88,7 @@ class TerminalTests(SynchronousTestCase):
                 shown = self.printed(errors(), "export", piped=saved)
             self.assertEqual(b"\x1b[Kexporting: " in shown, is_shown, shown)
             self.assertEqual(shown.rpartition(b"\r\x1b[K")[2], b"")
-            shown = self.printed(errors(), "import", file)
+            shown = self.printed(errors(), "import", "--overwrite", file)
             self.assertEqual(b"(100 %)" in shown, is_shown, shown)
             self.assertRegex(shown.rpartition(b"\r\x1b[K")[2], b"^1 keys written")
 

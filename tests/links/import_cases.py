@@ -43,7 +43,7 @@ class ImportCase(ChainCase):
         terminal.before_line = before_line
         with TemporaryDirectory() as directory:
             (path := Path(directory, "backup")).write_bytes(b"".join(lines))
-            terminal.run_command(import_, str(path))
+            terminal.run_command(import_, "--overwrite", str(path))
 
     def slowly(self, lines: list[bytes]) -> Iterator[bytes]:
         for line in lines:

@@ -15,6 +15,7 @@ from tests.links.chain import RULES
 from tests.selection import slow
 from tests.web.bulk.bulk_case import PATH, TYPE, put, text
 from tests.web.fakes import RawClient
+from twisted_kvs.cli.client_options import Incomplete
 from twisted_kvs.cli.commands.link_unpause import unpause
 from twisted_kvs.cli.commands.restore import import_
 from twisted_kvs.client import backup
@@ -120,7 +121,7 @@ class EmptyOfficeTests(ImportCase):
             paths = [Path(directory, name) for name in ("full", "changes")]
             for path, lines in zip(paths, (full, changes), strict=True):
                 path.write_bytes(b"".join(lines))
-            terminal.run_command(import_, *map(str, paths))
+            terminal.run_command(import_, "--overwrite", *map(str, paths))
         self.advance(60)
         self.assertEqual(self.office.queue("orders"), [b"old", b"new0"])
 
@@ -405,6 +406,16 @@ class FullBatchTests(ImportCase):
 @slow
 class KeepTests(ImportCase):
     """``--keep`` brings back what an operator has deleted, not what a link has."""
+
+    def test_left_out_keys_are_a_failure(self) -> None:
+        self.start()
+        self.order("old")
+        lines = self.export()
+        self.office("DEL", "orders")
+        with TemporaryDirectory() as directory:
+            (path := Path(directory, "backup")).write_bytes(b"".join(lines))
+            with self.assertRaisesRegex(Incomplete, "keys left out: 1"):
+                self.terminal().run_command(import_, "--keep", str(path))
 
     def test_at_a_proxy(self) -> None:
         """A proxy knows the rules, too; the client names what is left out."""

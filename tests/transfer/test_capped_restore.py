@@ -25,7 +25,7 @@ from twisted_kvs.core.auth.client_tokens import encode_token
 from twisted_kvs.core.errors import Unanswered
 from twisted_kvs.transfer.backups import index as backup_index
 from twisted_kvs.transfer.backups.files import increment_header
-from twisted_kvs.transfer.loads import capped_restore, resumed_loads
+from twisted_kvs.transfer.loads import pipes, resumed_loads
 
 Line = dict[str, Any]
 PAGE = 50_000
@@ -114,7 +114,7 @@ class RestoreTests(CommandsCase):
     def pipe(self, at: Machine, pieces: Iterable[bytes], status: int = 0) -> str:
         """Import standard input, where an empty chunk is a pause; return the output."""
         self.patch(command, "arriving", lambda _: iter(pieces))
-        return self.kvs(at, "import", "-", status=status).output
+        return self.kvs(at, "import", "--overwrite", "-", status=status).output
 
     def assert_has(self, at: Machine, *days: list[Line]) -> None:
         """The machine has what remains of these lines, also after a while."""
@@ -134,14 +134,15 @@ class RestoreTests(CommandsCase):
             ):
                 at = self.capped(policy, groups)
                 for words in imports:
-                    self.kvs(at, "import", *words)
+                    choice = [] if "--keep" in words else ["--overwrite"]
+                    self.kvs(at, "import", *choice, *words)
                 self.assert_has(at, MONDAY, TUESDAY)
                 at.stop()
 
     def test_pipes(self) -> None:
         """Standard input may pause anywhere."""
         monday, tuesday = saved(0, MONDAY), saved(1, TUESDAY)
-        for pipes in (
+        for inputs in (
             [[monday + tuesday[:-1]]],
             [
                 [
@@ -158,7 +159,7 @@ class RestoreTests(CommandsCase):
             [[saved(0, MONDAY + TUESDAY)]],
         ):
             at = self.capped()
-            for pieces in pipes:
+            for pieces in inputs:
                 self.pipe(at, pieces)
             self.assert_has(at, MONDAY, TUESDAY)
 
@@ -192,7 +193,7 @@ class RestoreTests(CommandsCase):
         self.patch(resumed_loads, "LOAD_BYTES", 4 * PAGE)
         at = self.capped()
         for day, lines in enumerate([MONDAY, TUESDAY]):
-            self.kvs(at, "import", self.file(saved(day, lines)))
+            self.kvs(at, "import", "--overwrite", self.file(saved(day, lines)))
         self.assertGreater(len(loads), 12)
         self.assert_has(at, MONDAY, TUESDAY)
 
@@ -203,7 +204,7 @@ class RestoreTests(CommandsCase):
         more = self.file(saved(1, [put("a", 2), delete("b")]))
         self.kvs(at, "import", "--keep", more)
         self.assert_has(at, lines)
-        said = self.kvs(at, "import", "--json", more)
+        said = self.kvs(at, "import", "--overwrite", "--json", more)
         self.assertEqual(
             json.loads(said.stdout), {"lines": 4, "written": 2, "skipped": 2}
         )
@@ -216,7 +217,8 @@ class RestoreTests(CommandsCase):
             at = self.capped()
             self.pipe(at, [saved(0, MONDAY)])
             path = self.file(whole.replace(b"{}", b'{"key":' + key + end))
-            self.assertIn("line 4:", self.kvs(at, "import", path, status=2).output)
+            said = self.kvs(at, "import", "--overwrite", path, status=2).output
+            self.assertIn("line 4:", said)
             self.assert_has(at, MONDAY, lines)
 
     def test_refused_at_the_cap(self) -> None:
@@ -242,7 +244,7 @@ class RestoreTests(CommandsCase):
             return load(client, pieces, **more)
 
         self.patch(backup, "load", busy)
-        self.assertIn("1 keys are gone", self.pipe(at, [saved(1, [put("a", 1)])]))
+        self.assertNotIn("gone", self.pipe(at, [saved(1, [put("a", 1)])]))
 
     def test_temporary_file(self) -> None:
         """A pipe is restored from disk, and also if that is full or read-only."""
@@ -256,10 +258,10 @@ class RestoreTests(CommandsCase):
         def read_only(**_: object) -> None:
             raise OSError("read-only")
 
-        self.patch(capped_restore, "LOAD_BYTES", 4 * PAGE)
+        self.patch(pipes, "LOAD_BYTES", 4 * PAGE)
         for fault in None, read_only, lambda **_: Small():
             if fault:
-                self.patch(capped_restore, "TemporaryFile", fault)
+                self.patch(pipes, "TemporaryFile", fault)
             at = self.capped()
             self.assertEqual("TMPDIR" in self.pipe(at, [saved(0, MONDAY)]), bool(fault))
             self.assert_has(at, MONDAY)
@@ -281,11 +283,6 @@ class RestoreTests(CommandsCase):
         with backup_index.indexed([saved(0, [line])]) as index:
             self.assertApproximates(index.stored_bytes, 2500, 500)
 
-    def test_increment_with_all_keys(self) -> None:
-        """Alone, it cannot delete what the earlier backups had; the import says so."""
-        path = self.file(increment_header("earlier") + saved(0, [put("a", 1)]))
-        self.assertIn("not deleted", self.kvs(self.capped(), "import", path).stderr)
-
     def test_too_much(self) -> None:
         """Evictions are noticed, also without admin, and of earlier files' keys."""
         monday, more = saved(0, MONDAY), saved(1, TUESDAY[:3])
@@ -295,9 +292,8 @@ class RestoreTests(CommandsCase):
                 at = self.capped(KVS_AUTH_FILE=auth)
                 for text in earlier:
                     self.kvs(at, "import", self.file(text))
-                # Only the count of evictions tells why the keys of others are gone.
-                status = 0 if earlier and not rights else 5
-                said = self.kvs(at, "import", self.file(last), status=status).stderr
+                words = "import", "--overwrite", self.file(last)
+                said = self.kvs(at, *words, status=5).stderr
                 self.assertIn("cap has evicted", said)
 
     def test_index_on_disk(self) -> None:

@@ -91,7 +91,7 @@ class Refused(click.ClickException):
 
 
 class Incomplete(click.ClickException):
-    """Exit status 5 of ``kvs``: an import has left out some data."""
+    """Exit status 5 of ``kvs``: the result is incomplete, or may be."""
 
     exit_code = 5
 
@@ -150,7 +150,13 @@ def one_line_errors(
         raise kind(" ".join(message.split())) from None
 
 
-STALE = "kvs: perhaps not the newest: the node lags"
+STALE = "perhaps not the newest: the node lags"
+
+
+def check_not_stale(client: Client) -> None:
+    """Raise ``Incomplete`` if a read of the command may have missed writes."""
+    if client.stale:
+        raise Incomplete(f"{STALE}; see kvs status")
 
 
 db_option = click.option(
@@ -249,15 +255,18 @@ def with_client(command: Callable[..., None]) -> Callable[..., None]:
                 try:
                     command(client, **parameters)
                 except NoValue as error:
+                    if client.stale:
+                        raise Incomplete(f"{error.message}; {STALE}") from None
                     if nodes != NODES_DEFAULT:
                         raise
                     # Name the node, since the default may be the wrong cluster.
                     where = f"{error.message} at {client.node}"
                     raise NoValue(f"{where}; --node asks another node") from None
-                finally:
-                    # Warn after an error, too: "no value" may be stale.
+                else:
+                    # Do not fail: the write is done, and a script might repeat it.
                     if client.stale:
-                        click.echo(STALE, err=True)
+                        click.echo(f"kvs: {STALE}", err=True)
+                finally:
                     if payload_file is not None and client.payload != old_payload:
                         with open(payload_file, "w", encoding="ascii") as file:
                             file.write(client.payload + "\n")

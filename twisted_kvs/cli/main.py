@@ -94,8 +94,8 @@ def main(context: click.Context) -> None:
     If the cluster needs an access token, put it into the variable KVS_TOKEN.
 
     Exit status: 0; 1 if there is no value; 2 if the command or what it sends is wrong;
-    3 if no node answers, or the request fails; 4 if a condition does not hold; 5 if an
-    import has left something out, a copy differs, or an application does not fit.
+    3 if no node answers, or the request fails; 4 if a condition does not hold; 5 if the
+    result is or may be incomplete, a copy differs, or an application does not fit.
     """
     if context.obj is None:
         context.obj = Client

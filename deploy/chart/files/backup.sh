@@ -20,7 +20,8 @@ if [ -n "${RESTORE+given}" ]; then
     fi
     KVS_TOKEN=$(kvs token --name restore-job --rights read,write --days 1)
     echo "restoring $file"
-    exec kvs import "$file"
+    # EXISTING_KEYS is keep or overwrite; without it, a cluster that has keys is refused.
+    exec kvs import ${EXISTING_KEYS:+"--$EXISTING_KEYS"} "$file"
 fi
 
 # On NFS, an export that was killed leaves such a file.  No job runs for more than a day.

@@ -64,6 +64,7 @@ class WatchTests(SynchronousTestCase):
         result = self.watch("--since", lines[-1]["checkpoint"])
         self.assertEqual(result.stdout, "a = 1\nb = 2\n")
         self.assertIn("all keys again", result.stderr)
+        self.assertEqual(result.exit_code, 5)
 
     def test_errors(self) -> None:
         """A bad checkpoint ends with status 2, and a missing node with status 3."""

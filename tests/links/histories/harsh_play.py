@@ -21,6 +21,7 @@ from random import Random
 from typing import Any, NamedTuple
 
 from tests.links.wire import Wire
+from twisted_kvs.cli.client_options import Incomplete
 from twisted_kvs.cli.commands.export import export
 from twisted_kvs.cli.commands.link_unpause import unpause
 from twisted_kvs.cli.commands.restore import import_
@@ -306,11 +307,16 @@ class HarshPlay(Play):
                 self.push(self._other(end), 1)
 
         terminal.before_line = before_line
-        words = ["--keep"] * (how == "keep") + [str(self._directory / end)]
+        words = [
+            "--keep" if how == "keep" else "--overwrite",
+            str(self._directory / end),
+        ]
         if self._killed_imports.get(end) != "plain":  # No ``keep`` completes that.
             self._killed_imports[end] = how
         with contextlib.suppress(Killed, *[CapReached] * self._may_be_full(end)):
-            terminal.run_command(import_, *words)
+            # ``--keep`` leaves the keys of links out, and says so by its status.
+            with contextlib.suppress(*[Incomplete] * (how == "keep")):
+                terminal.run_command(import_, *words)
             if self._killed_imports[end] == how:
                 del self._killed_imports[end]
             if how == "plain":

@@ -11,6 +11,7 @@ import click
 from twisted_kvs.cli.client_options import (
     BadInput,
     NoValue,
+    check_not_stale,
     db_option,
     flag,
     with_client,
@@ -78,6 +79,7 @@ def members(
         if not names:
             raise NoValue(f"no value for {key!r}")
         _show(names, as_json=as_json)
+        check_not_stale(client)
         return
     changes = {"removed": ("SREM", remove), "added": ("SADD", add)}
     given = {verb: change for verb, change in changes.items() if change[1]}
@@ -119,6 +121,8 @@ def field(
     if result is None:
         raise NoValue(f"no field {field!r} in {key!r}")
     _show(result, as_json=as_json)
+    if value is None and not delete:
+        check_not_stale(client)
 
 
 @click.command(context_settings=_HYPHENS)
@@ -135,6 +139,13 @@ def run(client: Client, command: Sequence[str], as_json: bool) -> None:
     if result is None and not as_json:
         raise NoValue("no value")
     _show(result, as_json=as_json)
+    if client.stale:
+        # Imported late, since the table of commands loads Twisted, which is slow.
+        from twisted_kvs.commands.table import KEY_COMMANDS
+
+        known = KEY_COMMANDS.get(os.fsencode(command[0]).upper())
+        if known and not known.writes:
+            check_not_stale(client)
 
 
 def _show(result: Value, *, as_json: bool) -> None:

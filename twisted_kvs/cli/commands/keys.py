@@ -9,7 +9,9 @@ import click
 
 from twisted_kvs.cli.client_options import (
     BadInput,
+    Incomplete,
     NoValue,
+    check_not_stale,
     db_option,
     flag,
     with_client,
@@ -28,7 +30,7 @@ from twisted_kvs.client.results import (
 )
 from twisted_kvs.core.errors import BadRequest
 
-from .conflicts import ConflictFilter, expiry_lines
+from .conflicts import ConflictFilter, check_complete, expiry_lines
 
 BATCH_WRITES = 500
 
@@ -72,6 +74,7 @@ def get(client: Client, key: str, raw: bool, as_json: bool) -> None:
     elif not isinstance(value, str | bytes):
         value = to_json(value)
     echo(value, nl=as_json or not (raw or is_bytes))
+    check_not_stale(client)
 
 
 @click.command(cls=ValueCommand)
@@ -129,10 +132,10 @@ def put(
         ttl_s=ttl,
         acks=acks,
     )
-    if written.acks < acks:
-        warn(f"on disk at {written.acks} of {acks} replicas")
     message = "created" if written.created else "replaced"
     echo(json.dumps(written._asdict()) if as_json else message)
+    if written.acks < acks:
+        raise Incomplete(f"written, but on disk at {written.acks} of {acks} replicas")
 
 
 @click.command()
@@ -151,6 +154,7 @@ def delete(client: Client, key: str, recursive: bool, as_json: bool) -> None:
             raise NoValue(f"no key begins with {key!r}")
         message = f"deleted {count} keys" if count > 1 else "deleted 1 key"
         echo(json.dumps({"deleted": count}) if as_json else message)
+        check_not_stale(client)
         return
     written = _delete_one(client, key)
     if written is None:
@@ -232,3 +236,6 @@ def ls(
         marks = {decode_key(s): f" ({s['kind']})" for s in page["keys"] if "kind" in s}
         for name in decode_names(page):
             echo(escape(client, name) + marks.get(name, ""))
+    check_not_stale(client)
+    if conflict_filter:
+        check_complete(conflict_filter.conflicts)

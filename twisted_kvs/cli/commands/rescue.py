@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from twisted_kvs.cli.client_options import Failed, Refused
+from twisted_kvs.cli.client_options import Failed, Incomplete, Refused
 from twisted_kvs.cli.terminal import echo
 from twisted_kvs.core.errors import KVSError
 
@@ -31,7 +31,7 @@ def rescue(directory: Path, force: bool) -> None:
     Let a node start again that refuses its data directory because commits are missing.
 
     This keeps all commits before the damage, and a copy of the damaged files.  The node
-    must be stopped.
+    must be stopped.  The exit status is 5 if the node can start, but has lost writes.
     """
     from twisted_kvs.storage.sqlite.directory import DATABASE_FILE
 
@@ -42,14 +42,17 @@ def rescue(directory: Path, force: bool) -> None:
         raise click.BadParameter(
             f"{directory} has no {DATABASE_FILE}", param_hint="DIRECTORY"
         )
+    has_lost = False
     for store in stores:
         try:
-            _rescue_store(store, force=force)
+            has_lost |= _rescue_store(store, force=force)
         except KVSError as error:
             raise Failed(_with_advice(str(error))) from None
         except OSError as error:
             reason = f"{error.filename or store}: {error.strerror}"
             raise Failed(f"{reason}; nothing is lost, so try again") from None
+    if has_lost:
+        raise Incomplete("the node can start, but lacks the writes after the damage")
 
 
 def _with_advice(error: str) -> str:
@@ -62,13 +65,14 @@ def _with_advice(error: str) -> str:
     )
 
 
-def _rescue_store(store: Path, *, force: bool) -> None:
+def _rescue_store(store: Path, *, force: bool) -> bool:
+    """Return whether writes are lost, or may be."""
     from twisted_kvs.storage.rescue import examined
 
     with examined(store) as found:
         if found is None:
             echo(f"{store}: no commit is missing, so nothing was changed")
-            return
+            return False
         outcome = f"keeps {found.logged.serial} commits"
         if found.newest_us:
             newest = datetime.fromtimestamp(found.newest_us // 10**6, UTC)
@@ -89,3 +93,4 @@ def _rescue_store(store: Path, *, force: bool) -> None:
     echo(f"{store}: the node can start; it {outcome}")
     for copy in copies:
         echo(f"{copy} is a copy with your values; remove it when all is well")
+    return True

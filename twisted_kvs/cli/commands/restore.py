@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, nullcontext, suppress
 from functools import partial
 from io import BufferedReader
-from itertools import chain, islice
+from itertools import chain, islice, tee
 from typing import Any, cast
 
 import click
@@ -42,21 +42,33 @@ from twisted_kvs.transfer.backups.foreign_files import (
     is_export,
     is_rdb,
 )
+from twisted_kvs.transfer.loads.backup_checks import BackupCheck
 from twisted_kvs.transfer.loads.capped_restore import KEYS_GONE, CappedRestore
+from twisted_kvs.transfer.loads.existing_keys import ExistingKeys, Input
 from twisted_kvs.transfer.loads.foreign_exports import read_export
-from twisted_kvs.transfer.loads.migration import Migration, Outcome
+from twisted_kvs.transfer.loads.imported_values import imported_values
+from twisted_kvs.transfer.loads.migration import NAMED_MAX, Migration, Outcome
 from twisted_kvs.transfer.loads.resumed_loads import load_with_retries
 from twisted_kvs.transfer.loads.target_status import TargetStatus
+from twisted_kvs.transfer.redis.changes import RunningSource
 from twisted_kvs.transfer.redis.rdb_files import serve_rdb_file
 from twisted_kvs.transfer.redis.source import read_redis
-from twisted_kvs.transfer.redis_connection import looks_like_url, parse_url
+from twisted_kvs.transfer.redis_connection import (
+    RedisTls,
+    RedisUrl,
+    looks_like_url,
+    parse_url,
+)
 
 from .moving import RedisTransfer, parse_tls, replace_option, tls_options
 
 
 @click.command("import")
 @click.argument("files", metavar="FILE...|URL", nargs=-1, required=True)
-@flag("--keep", "Do not overwrite keys that have a value.")
+@flag("--keep", "Accept a cluster that has keys, and write only the missing ones.")
+@flag(
+    "--overwrite", "Accept a cluster that has keys, and replace those of the same name."
+)
 @flag("--verbose", "Name every key that is left out.")
 @flag(
     "--check", "Only say whether the application of the Redis fits; needs no cluster."
@@ -73,6 +85,7 @@ def import_(
     files: Sequence[str],
     *,
     keep: bool,
+    overwrite: bool,
     verbose: bool,
     as_json: bool,
     **options: Any,
@@ -80,9 +93,12 @@ def import_(
     """
     Restore backups, or import another store.
 
+    If the cluster has keys under the prefix of the backup, the import needs --keep or
+    --overwrite.  It needs neither to go on after it has broken off, or with the next
+    incremental backup, unless clients have written meanwhile.
+
     Name backups from the oldest FILE to the newest.  The import begins with the last
-    one that has all keys.  If one is incomplete or missing, nothing is written.  Other
-    keys of the cluster stay as they are.
+    one that has all keys.  If one is incomplete or missing, nothing is written.
 
     "-" stands for standard input, whose lines are written as they arrive:
 
@@ -98,12 +114,7 @@ def import_(
     is_url = any(map(_is_url, files))
     if len(files) > 1 and (is_url or "-" in files):
         raise click.UsageError("standard input or a URL cannot be combined with files")
-    if len(modes) + keep > 1:
-        raise click.UsageError(
-            "--check, --follow, --verify and --keep exclude each other"
-        )
-    if replace and modes != ["follow"]:
-        raise click.UsageError("--replace needs --follow")
+    _check_modes(modes + ["keep"] * keep + ["overwrite"] * overwrite, replace=replace)
     is_one_file = not (is_url or first == "-" or files[1:])
     preview = preview_of(_checked_path(first)) if is_one_file else b""
     if modes and not (is_url or (is_rdb(preview) and modes != ["follow"])):
@@ -112,13 +123,14 @@ def import_(
     # Show no progress over lines that the user is typing.
     is_typed = "-" in files and is_terminal(sys.stdin)
     progress = Progress("importing", is_shown=is_terminal(sys.stderr) and not is_typed)
-    job = _Import(client, progress, only_new=keep, verbose=verbose, as_json=as_json)
+    check = BackupCheck(ExistingKeys(client), [], keep=keep, overwrite=overwrite)
+    job = _Import(client, progress, check, verbose=verbose, as_json=as_json)
     click.get_current_context().call_on_close(job.warn_of_pause)
     if is_url or is_rdb(preview):
         with (
             nullcontext(parse_url(first))
             if is_url
-            else serve_rdb_file(first, progress.warn) as url
+            else serve_rdb_file(first, check.flaws) as url
         ):
             tls = parse_tls(options, is_used=url.tls)
             transfer = RedisTransfer(client, url, tls, as_json, verbose)
@@ -129,19 +141,21 @@ def import_(
             elif modes:
                 transfer.follow(may_replace=replace)
             else:
-                job.migrate(read_redis(url, tls), url.database)
+                job.migrate_redis(url, tls)
+            if check.flaws:
+                raise Incomplete("; ".join(check.flaws))
     elif first == "-":
         pieces = arriving(cast(BufferedReader, standard_input()))
         preview = _read_preview(pieces)
         pieces = chain([preview], pieces)
         if is_export(in_utf_8(preview)):
-            job.migrate(read_export("standard input", pieces, progress.warn))
+            job.migrate_export(read_export("standard input", pieces, progress.warn))
         else:
             job.report(_restore_input(job, preview, pieces))
     elif is_export(preview):
-        job.migrate(read_export(first, content_of(first), progress.warn))
+        job.migrate_export(read_export(first, content_of(first), progress.warn))
     else:
-        job.report(_restore_files(job, files, progress))
+        job.report(_restore_files(job, files))
 
 
 @define(eq=False, repr=False, slots=False)
@@ -150,7 +164,7 @@ class _Import:
 
     _client: Client
     _progress: Progress
-    _only_new: bool
+    check: BackupCheck
     _verbose: bool
     _as_json: bool
 
@@ -163,6 +177,9 @@ class _Import:
         self._import = backup.Import()
         self._has_links = False
         """Whether the input is known to have the state of links."""
+        self._only_new, self._noted = self.check.keep, None
+        if self._only_new:
+            self._noted = click.get_current_context().with_resource(imported_values())
 
     def restore_files(self, backups: Sequence[Backup]) -> Loaded:
         """Restore the backups that ``choose_backups`` has returned."""
@@ -184,14 +201,14 @@ class _Import:
 
     def _capped_restore(self) -> CappedRestore | None:
         status, warn = self._target(), self._progress.warn
-        if status.may_have_cap:
+        if status.may_have_cap or self._only_new:
             self._restore = CappedRestore(
                 self._client, status, self.load, only_new=self._only_new, warn=warn
             )
         return self._restore
 
     def _target(self) -> TargetStatus:
-        self._status = self._status or TargetStatus(self._client, self._progress.warn)
+        self._status = self._status or TargetStatus(self._client)
         return self._status
 
     def load(self, pieces: Iterable[bytes]) -> Loaded:
@@ -199,6 +216,8 @@ class _Import:
         warn = self._progress.warn
         with closing(self._progress):
             pieces = self._progress.counted(pieces, self._lines)
+            if self._noted:
+                pieces = self._noted.noting_beginnings(pieces)
             self._target()  # Note the evictions so far.
             return load_with_retries(
                 self._send, pieces, only_new=self._only_new, warn=warn
@@ -217,12 +236,36 @@ class _Import:
         if self._import.is_pausing:
             self._progress.warn(backup.PAUSED)
 
-    def migrate(self, outcomes: Iterable[Outcome], database: int | None = None) -> None:
-        """Import the keys of another store, such as Redis, and print a summary."""
+    def migrate_redis(self, url: RedisUrl, tls: RedisTls) -> None:
+        """Import the keys of a Redis, and print a summary."""
+        with closing(RunningSource(url, tls)) as source:
+            # No client can reach the server of an RDB file, which has no port.
+            outcomes = source.read() if url.port else read_redis(url, tls)
+            written = self._migrate(outcomes, read_redis(url, tls), url.database)
+            for change in source.changes() if url.port else ():
+                self._migration.leave_out(change)
+        self._end_migration(written, url.database)
+
+    def migrate_export(self, outcomes: Iterable[Outcome]) -> None:
+        """Import the keys of Consul or etcd, and print a summary."""
+        first, again = tee(outcomes)
+        self._end_migration(self._migrate(first, again, 0), None)
+
+    def _migrate(
+        self, outcomes: Iterable[Outcome], again: Iterable[Outcome], db: int | None
+    ) -> int:
+        """
+        Write the keys of another store; return their number.
+
+        :param again: the same keys; they are read only if the cluster has keys.
+        :param db: the only database of the keys; None if they may be in any.
+        """
         migration, written = self._migration, 0
         # Read the first key now, so that an error of the source shows at once.
         outcomes = iter(outcomes)
         outcomes = chain(list(islice(outcomes, 1)), outcomes)
+        if self.check.is_needed:
+            ExistingKeys(self._client, db).check(Input(_lines_of(again)))
         try:
             for pieces in migration.loads(outcomes):
                 written += self.load(pieces).written
@@ -230,12 +273,16 @@ class _Import:
             if error.at is None and not written:
                 raise
             raise type(error)(f"the import has ended early: {_reason(error)}") from None
-        migration.print_summary(database)
         if migration.error:
+            migration.print_summary()
             raise type(migration.error)(
                 f"{migration.error}; the import has ended after {written} keys"
             )
-        counts = {"written": written, "left_out": migration.left_out}
+        return written
+
+    def _end_migration(self, written: int, database: int | None) -> None:
+        self._migration.print_summary(database)
+        counts = {"written": written, "left_out": self._migration.left_out}
         self._end(counts, f"{written} keys written")
 
     def report(self, loaded: Loaded) -> None:
@@ -246,14 +293,45 @@ class _Import:
     def _end(self, counts: dict[str, int], text: str) -> None:
         self._import.finish(self._client)
         click.echo(json.dumps(counts) if self._as_json else text)
-        left_out, status = self._migration.left_out, self._status
+        left_out = self._migration.left_out + self._import.left_out
         flaws = [f"keys left out: {left_out}"] if left_out else []
-        if evictions := status and status.evictions():
-            flaws.append(evictions)
-        elif self._restore and self._restore.missing > self._import.left_out:
-            flaws.append(f"{self._restore.missing - self._import.left_out} {KEYS_GONE}")
+        flaws += [*self.check.flaws, *self._lost_keys(), *self._unfinished_values()]
         if flaws or not self._migration.is_complete:
             raise Incomplete("; ".join(["the import is incomplete", *flaws]))
+
+    def _lost_keys(self) -> Iterator[str]:
+        status, restore = self._target(), self._restore
+        if evictions := status.evictions():
+            yield evictions
+            return
+        if restore:
+            yield from restore.flaws
+            if (missing := restore.missing - self._import.left_out) > 0:
+                yield f"{missing} {KEYS_GONE}"
+        if status.unseen_evictions and not (restore and restore.is_verified):
+            yield status.unseen_evictions
+
+    def _unfinished_values(self) -> Iterator[str]:
+        """Name the values that ``--keep`` has kept, although they lack their end."""
+        if self._noted and (keys := ExistingKeys(self._client).unfinished(self._noted)):
+            yield (
+                f"{', '.join(keys[:NAMED_MAX])}: the cluster has only the beginning, "
+                "as after an import that broke off; delete that, and import again"
+            )
+
+
+def _lines_of(outcomes: Iterable[Outcome]) -> Iterator[bytes]:
+    migration = Migration(lambda _: None)
+    yield from chain.from_iterable(migration.loads(outcomes))
+    if migration.error:
+        raise migration.error
+
+
+def _check_modes(modes: list[str], *, replace: bool) -> None:
+    if len(modes) > 1:
+        raise click.UsageError(f"--{modes[0]} and --{modes[1]} exclude each other")
+    if replace and modes != ["follow"]:
+        raise click.UsageError("--replace needs --follow; see --overwrite")
 
 
 def _is_url(source: str) -> bool:
@@ -268,15 +346,10 @@ def _checked_path(path: str) -> str:
     return path
 
 
-def _restore_files(job: _Import, files: Sequence[str], progress: Progress) -> Loaded:
-    backups = choose_backups([read_backup(_checked_path(path)) for path in files])
-    if not backups[0].lines_before:
-        progress.warn(f"{backups[0].path} has only changes")
-    elif backups[0].since and backups[0].path == files[0]:
-        progress.warn(
-            f"{files[0]} has all keys, not only changes; keys of earlier backups "
-            "that it lacks are not deleted"
-        )
+def _restore_files(job: _Import, files: Sequence[str]) -> Loaded:
+    named = [read_backup(_checked_path(path)) for path in files]
+    backups = choose_backups(named)
+    job.check.files(named, backups)
     with _naming_lines(backups):
         return job.restore_files(backups)
 
@@ -289,7 +362,7 @@ def _restore_input(job: _Import, preview: bytes, pieces: Iterable[bytes]) -> Loa
     """
     if not in_utf_8(preview).decode(errors="replace").strip("\ufeff \t\r\n"):
         raise BadRequest("standard input is empty; has the command before it failed?")
-    with _naming_lines(preview=preview):
+    with job.check.pipe(preview, pieces) as pieces, _naming_lines(preview=preview):
         if not begins_backup(preview):
             return job.load(pieces)
         backups = BackupChain()

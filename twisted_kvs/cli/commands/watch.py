@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 import select
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import IO
 
 import click
 import msgspec
 
-from twisted_kvs.cli.client_options import db_option, flag, with_client
+from twisted_kvs.cli.client_options import Incomplete, db_option, flag, with_client
 from twisted_kvs.cli.exact_json import to_json
 from twisted_kvs.cli.names import escape, name_fields
 from twisted_kvs.cli.terminal import echo, warn
@@ -21,8 +21,7 @@ from twisted_kvs.client.results import decode_key
 from .keys import key_fields
 
 RESET_WARNING = (
-    "kvs: all keys again: the nodes no longer know which ones were deleted in the "
-    "meantime"
+    "all keys again: the nodes no longer know which ones were deleted in the meantime"
 )
 _raw_fields = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
@@ -52,27 +51,35 @@ def watch(
     Ctrl-C ends it.  It goes on when a node fails, and after an outage.  With --json, it
     prints lines as GET /v1/watch does, with checkpoints.
     """
-    expects_reset = since is None
+    expects_reset, flaws = since is None, list[str]()
+
+    def warn_of_flaw(text: str) -> None:
+        flaws[:] = [text]
+        warn(text)
+
     if as_json or everything:
-        batches = _as_json(client, prefix, since, everything=everything)
+        batches = _as_json(client, prefix, since, warn_of_flaw, everything=everything)
     else:
         feed = client.watch(prefix, since=since)
         batches = ((one.reset, list(_as_text(client, one))) for one in feed)
     try:
         for is_reset, lines in batches:
             if is_reset and not expects_reset:
-                echo(RESET_WARNING, err=True)
+                warn(RESET_WARNING)
+                # JSON has a line for the reset, on which its reader can act.
+                flaws += [] if as_json or everything else [RESET_WARNING]
             expects_reset = False
             if lines:
                 echo("\n".join(lines))
             elif is_abandoned(sys.stdout):
-                return
+                break
     except KeyboardInterrupt:
-        # Ctrl-C is the usual end.
-        return
+        pass  # Ctrl-C is the usual end.
     except BrokenPipeError:
         # The reader has gone.  Discard the remaining output, which Python cannot write.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+    if flaws:
+        raise Incomplete(f"the output is incomplete: {flaws[-1]}")
 
 
 def is_abandoned(output: IO[str]) -> bool:
@@ -103,7 +110,12 @@ def _as_text(client: Client, changes: Changes) -> Iterator[str]:
 
 
 def _as_json(
-    client: Client, prefix: str, since: str | None, *, everything: bool
+    client: Client,
+    prefix: str,
+    since: str | None,
+    warn: Callable[[str], object],
+    *,
+    everything: bool,
 ) -> Iterator[tuple[bool, list[str]]]:
     """Yield batches of lines, each with whether it begins with a reset."""
     for piece in backup.follow(

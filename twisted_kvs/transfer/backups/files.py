@@ -11,11 +11,12 @@ from __future__ import annotations
 
 import gzip
 import json
+import os
 import re
 import zlib
 from codecs import BOM_UTF8
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from io import BufferedReader, TextIOWrapper
 from itertools import islice, pairwise
 from typing import NamedTuple
@@ -87,6 +88,12 @@ def is_reset(line: bytes) -> bool:
 def is_increment_header(line: bytes) -> bool:
     """Return whether a line begins an incremental backup."""
     return b'"incremental"' in line and bool(_checkpoint(line)[0])
+
+
+def since_of(line: bytes) -> str:
+    """Return the checkpoint at which the backup with this first line begins, if any."""
+    line = line.removeprefix(BOM_UTF8)
+    return _checkpoint(line)[0] if is_increment_header(line) else ""
 
 
 def increment_header(checkpoint: str) -> bytes:
@@ -320,6 +327,52 @@ def choose_backups(backups: Sequence[Backup]) -> Sequence[Backup]:
                 "the oldest to the newest, without a gap"
             )
     return chosen
+
+
+def earlier_backups(checkpoint: str, directory: str) -> list[Backup]:
+    """
+    Find the backups that lead to a checkpoint, the oldest first, among the files of a
+    directory; empty if one is missing.
+    """
+    try:
+        paths = sorted(
+            one.path for one in os.scandir(directory or ".") if one.is_file()
+        )
+    except OSError:
+        return []
+    found: list[Backup] = []
+    while checkpoint:
+        ending = (_read_if_ending(path, checkpoint) for path in paths)
+        # Skip an incremental backup without changes, which ends where it begins.
+        backup = next(
+            (x for x in ending if x and (x.lines_before or x.since != checkpoint)), None
+        )
+        if backup is None:
+            break
+        paths.remove(backup.path)
+        found.insert(0, backup)
+        if backup.lines_before:
+            return found
+        checkpoint = backup.since
+    return []
+
+
+def _read_if_ending(path: str, checkpoint: str) -> Backup | None:
+    """Read a file if it is a backup with this last checkpoint."""
+    with suppress(BadRequest, OSError):
+        if begins_backup(preview_of(path)) and _may_end_with(path, checkpoint):
+            backup = read_backup(path)
+            return backup if backup.checkpoint == checkpoint else None
+    return None
+
+
+def _may_end_with(path: str, checkpoint: str) -> bool:
+    """Look only at the end of a plain file: a directory may hold many large backups."""
+    with _open(path) as file:
+        if isinstance(file, gzip.GzipFile) or encoding_of(file.peek(4)) != "utf-8":
+            return True
+        file.seek(max(0, os.path.getsize(path) - CHECKPOINT_BYTES_MAX))
+        return checkpoint.encode() in file.read()
 
 
 def pieces_of(backups: Sequence[Backup]) -> Iterator[bytes]:

@@ -5,6 +5,9 @@ A backup is a log in the order of the change feed, where a value may precede the
 that made room for it.  Replaying it in that order could exceed the cap, and evict other
 keys.
 
+An import with ``--keep`` restores in this way, too.  If it wrote Monday's value of a
+key, a later load would keep that value, and skip Tuesday's.
+
 Invariant: only lines of the backups are sent, and only the last value or delete of each
 key.  Their order lets the data first shrink, and then grow to its final size.
 """
@@ -12,22 +15,16 @@ key.  Their order lets the data first shrink, and then grow to its final size.
 from __future__ import annotations
 
 import time
-from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
-from io import BytesIO
 from itertools import chain
-from tempfile import TemporaryFile
-from typing import IO
 
 from twisted_kvs.client import Client, KVSError, backup
 from twisted_kvs.client.copying import expiries
 from twisted_kvs.client.results import Loaded
 from twisted_kvs.transfer.backups.files import (
-    PIECE_BYTES,
-    BackupChain,
     is_increment_header,
     is_reset,
 )
@@ -37,9 +34,9 @@ from twisted_kvs.transfer.backups.index import (
     BackupIndex,
     indexed,
 )
-from twisted_kvs.web.bulk.lines import LINE_BYTES_MAX, LineSplitter
 
-from .resumed_loads import LOAD_BYTES, Load, add_load
+from .pipes import Pipe, Spool
+from .resumed_loads import Load, add_load
 from .target_status import TargetStatus
 
 KEYS_GONE = (
@@ -63,6 +60,10 @@ class CappedRestore:
     warn: Callable[[str], object]
     missing: int = 0
     """How many keys of the backups the cluster has lacked after their restore."""
+    flaws: list[str] = field(default_factory=list)
+    """Further reasons why the restore may be incomplete."""
+    is_verified: bool = True
+    """Whether a listing has looked for each written key that a cap could evict."""
 
     def backups(
         self, read: Callable[[], Iterable[bytes]], prefix: str, *, is_full: bool
@@ -98,12 +99,12 @@ class CappedRestore:
 
     def pipe(self, pieces: Iterable[bytes]) -> Loaded:
         """Restore the backups at the start of a pipe, and then lines as they arrive."""
-        pipe, total = _Pipe(pieces), Loaded(0, 0, 0)
+        pipe, total = Pipe(pieces), Loaded(0, 0, 0)
         while line := pipe.peek(should_wait=True):
             is_full = is_reset(line) and not total.lines
             if not (is_full or is_increment_header(line)):
                 return self._stream(total, pipe.remaining())
-            with closing(_Spool()) as spool:
+            with closing(Spool()) as spool:
                 prefix = pipe.save_backups(spool)
                 if spool.error:
                     self._warn_of_disk(spool.error)
@@ -113,6 +114,7 @@ class CappedRestore:
         return total
 
     def _stream(self, total: Loaded, remaining: Iterable[bytes]) -> Loaded:
+        self.is_verified = False
         if total.lines:
             # Begin with a skipped line, or the load would accept a reset as line 1.
             total = Loaded(total.lines - 1, total.written, total.skipped - 1)
@@ -144,90 +146,15 @@ class CappedRestore:
             now = time.time() + EXPIRY_MARGIN_S
             self.missing += index.missing(now, restored=True)
             if others := index.missing(now, restored=False):
-                self.warn(f"{others} {KEYS_GONE}")
+                self.flaws.append(f"{others} other {KEYS_GONE}")
         except (KVSError, *DISK_ERRORS) as error:
-            self.warn(f"cannot check whether all keys are there: {error}")
+            self.flaws.append(f"cannot check whether all keys are there: {error}")
 
     def _warn_of_disk(self, error: Exception) -> None:
+        self.is_verified = False
+        if self.only_new:
+            self.flaws.append("--keep may have kept an older value of the backups")
         self.warn(
             f"cannot write to TMPDIR ({error}); all lines are written in their order, "
             "which needs more room if the cluster has a cap"
         )
-
-
-class _Pipe:
-    """The chunks of a pipe, with a peek at the next line; an empty chunk is a pause."""
-
-    def __init__(self, pieces: Iterable[bytes]) -> None:
-        self._pieces, self._splitter = iter(pieces), LineSplitter()
-        self._lines = deque[bytes]()
-
-    def peek(self, *, should_wait: bool) -> bytes:
-        """
-        Return the next line; empty at the end, and at a pause unless ``should_wait``.
-        """
-        while not self._lines:
-            piece = next(self._pieces, None)
-            # Stop at an overlong line: the node refuses it, and so ends the import.
-            if piece is None or self._splitter.partial_bytes > 2 * LINE_BYTES_MAX:
-                self._lines.extend(self._splitter.end())
-                self._pieces, self._splitter = iter(()), LineSplitter()
-                break
-            if piece:
-                self._lines.extend(self._splitter.feed(piece))
-            elif not should_wait:
-                break
-        return self._lines[0] + b"\n" if self._lines else b""
-
-    def save_backups(self, spool: _Spool) -> str:
-        """Spool the backups that arrive without a pause; return their key prefix."""
-        backups = BackupChain()
-        while line := self.peek(should_wait=not backups.is_complete):
-            if backups.is_complete and line.strip() and not is_increment_header(line):
-                break
-            spool.write(line)
-            backups.check_line(self._lines.popleft())
-            if spool.error:
-                break
-        return backups.prefix
-
-    def remaining(self) -> Iterator[bytes]:
-        yield b"\n".join([*self._lines, b"".join(self._splitter.end())])
-        yield from self._pieces
-
-
-class _Spool:
-    """
-    Buffers lines in memory, and the overflow in a file.  A full disk loses no line.
-    """
-
-    def __init__(self) -> None:
-        self._file: IO[bytes] = BytesIO()
-        self._sizes: list[int] = []
-        """The length of each chunk in the file."""
-        self._chunks = deque([bytearray()])
-        self.error: OSError | None = None
-
-    def write(self, line: bytes) -> None:
-        self._chunks[-1] += line
-        if len(self._chunks[-1]) < PIECE_BYTES:
-            return
-        try:
-            while sum(map(len, self._chunks)) > LOAD_BYTES:
-                if not self._sizes:
-                    self._file = TemporaryFile(buffering=0)  # noqa: SIM115 - see close
-                remaining = bytes(self._chunks[0])
-                while remaining:
-                    remaining = remaining[self._file.write(remaining) :]
-                self._sizes.append(len(self._chunks.popleft()))
-        except OSError as error:
-            self.error = error
-        self._chunks.append(bytearray())
-
-    def read(self) -> Iterator[bytes]:
-        self._file.seek(0)
-        yield from map(self._file.read, self._sizes)
-        yield from map(bytes, self._chunks)
-
-    def close(self) -> None:
-        self._file.close()

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple
 
-from twisted_kvs.client import Client, KVSError
+from twisted_kvs.client import Client, KVSError, backup
 from twisted_kvs.client.copying import status_of
 from twisted_kvs.client.errors import BadAnswer
 from twisted_kvs.core.errors import Forbidden, NotFound, Unauthorized
@@ -30,17 +29,23 @@ class Room(NamedTuple):
 class TargetStatus:
     """The cluster into which keys are imported, as it was before the import."""
 
-    def __init__(self, client: Client, warn: Callable[[str], object]) -> None:
+    def __init__(self, client: Client) -> None:
         """:raises KVSError: if no node answers."""
-        self._client, self._warn, self._status_error = client, warn, ""
+        self._client, self._status_error = client, ""
         self._evicted_before: dict[str, int] = {}
         """How many keys each member had evicted; empty without a cap."""
+        self.unseen_evictions = ""
+        """Says so if the cluster may evict keys, and ``evictions`` cannot tell."""
         try:
             status = self._read()
         except (BadAnswer, BadStatus, Forbidden, NotFound, Unauthorized) as error:
             # Go on without the status: the access token may lack the right, or an HTTP
             # gateway may block operators' paths.
             self._status_error = str(error)
+            if backup.may_evict(client):
+                self.unseen_evictions = (
+                    f"a cap may have evicted keys; /kvs/status: {error}"
+                )
             return
         if status.data.bytes_max or status.data.other_caps:
             self._evicted_before = {
@@ -55,7 +60,7 @@ class TargetStatus:
     def room_for(self, size: float) -> Room:
         """Ask the members what would happen if any one group got ``size`` bytes."""
         if not self._evicted_before:
-            return Room(is_exceeded=False, may_evict=self.may_have_cap)
+            return Room(is_exceeded=False, may_evict=bool(self.unseen_evictions))
         status = self._read()
         members = self._members(status)
         nodes = [one for x in members.values() for one in x.groups.answered or [x]]
@@ -67,9 +72,6 @@ class TargetStatus:
 
     def evictions(self) -> str:
         """Return a sentence if a cap has evicted keys since the import began."""
-        if error := self._status_error:
-            self._status_error = ""
-            self._warn(f"evictions by a cap may go unnoticed: /kvs/status: {error}")
         for _ in range(int(EVICTION_S / _POLL_S) if self._evicted_before else 0):
             usages = {n: x.data for n, x in self._members(self._read()).items()}
             # A lower count means that the member has restarted, and counts from 0.

@@ -15,7 +15,7 @@ import re
 import shutil
 import subprocess
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import product
 from pathlib import Path
@@ -53,10 +53,11 @@ _FAULT = re.compile(
 
 
 @contextmanager
-def serve_rdb_file(path: str, warn: Callable[[str], object]) -> Iterator[RedisUrl]:
+def serve_rdb_file(path: str, flaws: list[str]) -> Iterator[RedisUrl]:
     """
     Yield the address of a server with the keys of a file, which may be gzipped.
 
+    :param flaws: gets a sentence if the file may lack later writes.
     :raises BadRequest: if no server is installed, none reads the file, or an
         append-only file has later writes.
     """
@@ -71,7 +72,7 @@ def serve_rdb_file(path: str, warn: Callable[[str], object]) -> Iterator[RedisUr
         folder = Path(directory)
         _copy_or_link(path, folder / "dump.rdb")
         url = RedisUrl(str(folder / "socket"), 0, False, (), None)
-        _check_later_writes(Path(path), folder / "dump.rdb", warn)
+        _check_later_writes(Path(path), folder / "dump.rdb", flaws)
         for options, program in product([(), _RELAXED], programs):
             name = Path(program).name
             if options and "format version" not in faults[name]:
@@ -89,7 +90,7 @@ def serve_rdb_file(path: str, warn: Callable[[str], object]) -> Iterator[RedisUr
     )
 
 
-def _check_later_writes(path: Path, dump: Path, warn: Callable[[str], object]) -> None:
+def _check_later_writes(path: Path, dump: Path, flaws: list[str]) -> None:
     """Refuse a snapshot that an append-only file continues, in it or beside it."""
     with (
         dump.open("rb") as file,
@@ -110,7 +111,7 @@ def _check_later_writes(path: Path, dump: Path, warn: Callable[[str], object]) -
             "kvs import redis://HOST"
         )
     if not logs and (match or is_base):
-        warn(
+        flaws.append(
             f"{path} is only the base of an append-only file, and lacks the later "
             "writes in its *.incr.aof"
         )

@@ -110,7 +110,7 @@ class SourceSequence:
             check = [[b"LINDEX", name, b"%d" % (offset - 1)]] if offset else []
             reply, *before = self._ask([span, *check])
             if before and before != [last[1]]:
-                why = "it has changed while it was read; stop its clients, import again"
+                why = "it has changed while it was read; stop its clients"
                 self.flaws[why] = None
         if isinstance(reply, Refusal):
             self.flaws[reply.message] = None

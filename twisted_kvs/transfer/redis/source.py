@@ -101,16 +101,20 @@ TYPES = {
 }
 
 
-def read_redis(url: RedisUrl, tls: RedisTls) -> Iterator[Outcome]:
+def read_redis(
+    url: RedisUrl, tls: RedisTls, on_server: Callable[[str], object] = lambda _: None
+) -> Iterator[Outcome]:
     """
     Yield the keys of a Redis server or cluster, and then its libraries of functions.
 
     The keys are from the database that the URL names, or else from all databases.
 
+    :param on_server: called with the ``INFO`` of each server, before its keys are read.
     :raises KVSError: if a server fails or refuses, or may lack the data.
     """
     libraries: list[Outcome] = []
     for redis, info in masters(url, tls):
+        on_server(info)
         with translate_bad_replies(redis.url):
             field_ttls = cache(partial(has_field_ttls, redis, info))
             for db in databases_in(redis.url, info):

@@ -45,7 +45,8 @@ from twisted_kvs.core.formats.functions import Library
 from twisted_kvs.core.keys.databases import in_words
 from twisted_kvs.core.messages.options import ReadOptions, RequestOptions
 from twisted_kvs.core.messages.requests import KEYS_MAX, WRITES_MAX, Selection, Write
-from twisted_kvs.core.settings import Settings
+from twisted_kvs.core.settings import NO_EVICTION, Settings
+from twisted_kvs.core.status import CapUsage
 from twisted_kvs.web.api import Answer, error_answer
 from twisted_kvs.web.messages.bodies import Loaded, to_json
 from twisted_kvs.web.port.incoming import IncomingBody
@@ -101,6 +102,8 @@ class Load:
     """Shared by all loads of this node; held while a load has a long line."""
     _restore: Restore | None
     """None in a cluster with groups, which cannot have links."""
+    _read_cap: Callable[[], CapUsage] | None = None
+    """Given for the loads of an import, whose token may not allow ``/kvs/status``."""
 
     def __attrs_post_init__(self) -> None:
         self._has_long_line = False
@@ -152,6 +155,7 @@ class Load:
                 skipped=self._skipped,
                 left_out=(restore and [*restore.left_out.values()]) or msgspec.UNSET,
                 paused=is_paused or msgspec.UNSET,
+                evicts=self._evicts(),
                 causal_payload=payload,
             )
             answer = Answer(200, to_json(loaded))
@@ -161,6 +165,12 @@ class Load:
                 error = type(error)(f"{error}. {_PAUSED}", at=error.at)
             answer = error_answer(error, detailed=True, more=counts)
         return answer._replace(headers=(*self._headers(payload), *answer.headers))
+
+    def _evicts(self) -> bool | msgspec.UnsetType:
+        if self._line_count or self._read_cap is None:
+            return msgspec.UNSET
+        cap = self._read_cap()
+        return bool(cap.other_caps or (cap.bytes_max and cap.policy != NO_EVICTION))
 
     def _headers(self, payload: str) -> Iterator[tuple[str, str]]:
         bytes_max = self._settings.payload_header_sent_bytes_max
