@@ -132,7 +132,7 @@ class BackupTests(CommandCase):
         self.kvs("export", "--output", "monday", status=3)
         self.assertIn("reaches no replica that serves", self.said)
         self.assertEqual((self.directory / "monday").read_bytes(), saved)
-        self.kvs("import", "monday", "tuesday")
+        self.kvs("import", "--overwrite", "monday", "tuesday")
         self.assertEqual(self.kvs("get", "a") + self.kvs("get", "b"), b"1\n2\n")
 
     def test_continuous_copy(self) -> None:
@@ -218,8 +218,14 @@ class BackupTests(CommandCase):
         self.environ = {"KVS_NODE": name, "KVS_TOKEN": token("ä/")}
         self.kvs("export", status=3)
         self.save("saved", "ä/")
-        self.assertIn(b"4 keys", self.kvs("import", "saved"))
-        self.kvs("import", "-", text=b'{"db":7,"key":"b/","value":1}', status=3)
+        self.assertIn(b"4 keys", self.kvs("import", "--overwrite", "saved"))
+        self.kvs(
+            "import",
+            "--overwrite",
+            "-",
+            text=b'{"db":7,"key":"b/","value":1}',
+            status=3,
+        )
 
     def test_lower_limits(self) -> None:
         """Whatever a cluster has stored, another one takes, also through a proxy."""

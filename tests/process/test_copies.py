@@ -117,8 +117,8 @@ class CopyTests(FollowingCase):
             ending = f"status {command.status()}, expected {status}"
             self.flaws.append(f"{command.words}: {ending}: {command.said()[-1500:]}")
 
-    def disturb(self, source: Server, command: Command) -> None:
-        """Change twins of the drawn keys until a command ends, and expect success."""
+    def disturb(self, source: Server, command: Command, *statuses: int) -> None:
+        """Change twins of the drawn keys until a command ends with a given status."""
         until = time.monotonic() + COMMAND_S
         while not command.has_ended() and time.monotonic() < until:
             key = next(self.turns)
@@ -127,7 +127,7 @@ class CopyTests(FollowingCase):
             for moment in BEFORE, DURING, AFTER:
                 source.change([twin], moment)
             time.sleep(0.02)
-        self.expect(command)
+        self.expect(command, status if (status := command.status()) in statuses else 0)
 
     def settle(self) -> None:
         """Wait until all replicas have all writes."""
@@ -201,7 +201,7 @@ class CopyTests(FollowingCase):
         watch = self.start(old, "watch", "--all", stdout=PIPE)
         assert watch.process.stdout is not None
         with watch.process.stdout as pipe:
-            load = self.start(new, "import", "-", stdin=pipe)
+            load = self.start(new, "import", "--overwrite", "-", stdin=pipe)
         yield
 
         def has_arrived(count: int) -> bool:
@@ -227,10 +227,10 @@ class CopyTests(FollowingCase):
         self.disturb(
             writer, self.start(writer, "export", "--since", "first", "-o", "second")
         )
-        self.expect(self.start(new, "import", "first", "second"))
+        self.expect(self.start(new, "import", "--overwrite", "first", "second"))
         self.compare("incremental backup", new, is_backup=True)
         self.expect(self.start(old, "export", "--output", "full"))
-        self.expect(self.start(new, "import", "full"))
+        self.expect(self.start(new, "import", "--overwrite", "full"))
         self.compare("full backup", new, is_backup=True)
         with (self.directory / "commands").open("w+b") as file:
             self.disturb(
@@ -249,7 +249,9 @@ class CopyTests(FollowingCase):
         change_libraries(self.other, BEFORE)
         with self.following("import", new, self.other):
             pass
-        self.disturb(self.other, self.start(new, "import", self.url))
+        self.disturb(
+            self.other, self.start(new, "import", "--overwrite", self.url), 0, 5
+        )
         self.compare("import", new)
         self.empty(self.other)
 

@@ -253,6 +253,25 @@ class FollowTests(FollowingCase):
         self.assertIn("the library f differs", self.ended(5))
         self.assertEqual(list(content(*redis)), [(0, b"later")])
 
+    def test_verify_a_busy_key(self) -> None:
+        """A key that was not compared is no success."""
+        self.begin()
+        redis, has_ended = self.server(), Event()
+        with connect(*redis) as theirs:
+
+            def count() -> None:
+                while not has_ended.wait(0.01):
+                    theirs.incr("hits")
+
+            writer = Thread(target=count)
+            writer.start()
+            try:
+                said = self.kvs("import", "--verify", url(redis), status=5)
+            finally:
+                has_ended.set()
+                writer.join()
+        self.assertIn(b"0 differ, 1 keep changing", said)
+
     def test_verify(self) -> None:
         """Each kind of difference is named, and nothing is written."""
         self.begin()

@@ -8,6 +8,7 @@ import subprocess
 import sys
 from functools import partial
 from pathlib import Path
+from threading import Event, Thread
 
 import trustme
 
@@ -105,6 +106,50 @@ class MovingTests(CommandCase, RedisServersCase):
             self.assertEqual(
                 client.xinfo_stream("emptied")["last-generated-id"], b"7-7"
             )
+
+    def test_busy_workers(self) -> None:
+        """A copy that may lack a job fails; writes in other databases do not count."""
+        self.begin()
+        old = self.server()
+        url, has_ended = "redis://{}:{}".format(*old), Event()
+        with connect(*old) as busy, connect(*old, 1) as quiet:
+            quiet.rpush("waiting", *range(3000))
+            busy.rpush("waiting", *["the same job"] * 100_000)
+
+            def work() -> None:
+                # No page shows a shift: all elements are equal.
+                while not has_ended.wait(0.001):
+                    busy.lmove("waiting", "running")
+
+            worker = Thread(target=work)
+            worker.start()
+            try:
+                self.kvs("import", f"{url}/1")
+                self.kvs("import", f"{url}/0", status=5)
+            finally:
+                has_ended.set()
+                worker.join()
+        self.assertIn("clients have changed it while it was read", self.said)
+
+    def test_second_import(self) -> None:
+        """It goes on after a first one, unless a client has written since."""
+        self.begin()
+        old = self.server()
+        url = "redis://{}:{}".format(*old)
+        with connect(*old, 3) as theirs, connect(*self.ours, 3) as ours:
+            theirs.set("session", "ann", ex=9000)
+            theirs.zadd("due", {f"m{n}": n / 7 for n in range(12_000)})
+            theirs.xadd("log", {"n": 1})
+            theirs.xgroup_create("log", "g", 0)
+            theirs.xreadgroup("g", "ann", {"log": ">"})
+            theirs.rpush("orders", *range(2500))
+            self.kvs("import", url)
+            ours.delete("orders")
+            self.kvs("import", url)
+            ours.lpush("orders", "new")
+            self.kvs("import", url, status=2)
+            self.assertIn("'orders' in database 3", self.said)
+            self.assertEqual(ours.llen("orders"), 2501)
 
     def test_consumer_groups(self) -> None:
         """Consumer groups move in and out with their consumers and pending entries."""

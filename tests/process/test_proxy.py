@@ -86,7 +86,7 @@ class ProxyTests(CommandCase):
             kvs.put("large", b"x" * MIB)
         backup = self.directory / "backup"
         self.assertGreater(backup.write_bytes(self.kvs("export")), MIB)
-        self.kvs("import", str(backup))
+        self.kvs("import", "--overwrite", str(backup))
         codec = PayloadCodec(Secrets([DEFAULT_SECRET]))
         vector = {Actor(f"{names[0]}#{number:016x}"): 1 for number in range(500)}
         payload = codec.encode(Payload(vector, 0))

@@ -58,10 +58,12 @@ class FileTests(FollowingCase):
             self.assertIn("start a Redis with", self.said)
         with connect(*self.ours) as ours:
             self.assertEqual(ours.dbsize(), 0)
-            self.kvs("import", str(shutil.copy(base, self.directory / "alone")))
+            self.kvs(
+                "import", str(shutil.copy(base, self.directory / "alone")), status=5
+            )
             self.assertIn("lacks the later writes", self.said)
             self.assertEqual(ours.get("balance"), b"1")
-            self.kvs("import", "dump.rdb")
+            self.kvs("import", "--overwrite", "dump.rdb")
             self.assertEqual((self.said, ours.get("balance")), ("", b"2"))
 
     def test_newer_format(self) -> None:

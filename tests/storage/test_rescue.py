@@ -59,7 +59,9 @@ class RescueTests(FilesCase):
     def assert_rescues(self, count: int, *options: str) -> str:
         """Assert that the first writes are kept, also by the next start."""
         result = rescue(self.path, *options)
-        self.assertEqual(result.exit_code, 0, result.output)
+        self.assertEqual(
+            result.exit_code, 5 * ("loses" in result.stdout), result.output
+        )
         self.storage.open()
         keys = {key for key, _ in self.storage.listed("")}
         self.assertEqual(keys, {f"k{number + 1}" for number in range(count)})
@@ -177,6 +179,6 @@ class RescueTests(FilesCase):
         root = Path(self.mktemp())
         self.path = Path(shutil.copytree(self.path, root / "groups-2" / "1"))
         self.storage = self.make()
-        self.assertEqual(rescue(root).exit_code, 0)
+        self.assertEqual(rescue(root).exit_code, 5)
         self.storage.open()
         self.assertEqual(self.storage.count(), 4)

@@ -91,7 +91,7 @@ class RestoreTests(ShopsCase):
         office.restart()
         for name in shops:
             office.wait_for("held", "pull", "send", "receive", name=name)
-        office.kvs(f"import {self.backup}")
+        office.kvs(f"import --overwrite {self.backup}")
 
         def has_counted() -> bool:
             # Each queue notices the import by itself, and would hold again after an
@@ -118,7 +118,7 @@ class RestoreTests(ShopsCase):
         office.kvs(f"export --output {self.backup}")
         *lines, end = self.backup.read_bytes().splitlines(keepends=True)
         self.backup.write_bytes(b"".join([*lines, b'{"type":"key"}\n', end]))
-        said = office.kvs(f"import {self.backup}", status=2)
+        said = office.kvs(f"import --overwrite {self.backup}", status=2)
         self.assertIn("kvs link unpause", said)
         office.restart()
         shop.ask("LPUSH", "orders", "next")
@@ -137,7 +137,7 @@ class RestoreTests(ShopsCase):
         office.ask("SET", "price:old", "raised")
         shop.ask("SET", "sale:old", "corrected")
         self.trade(shop, "new")
-        office.kvs(f"import {self.backup}")
+        office.kvs(f"import --overwrite {self.backup}")
         until("the old price is back", lambda: shop.ask("GET", "price:old") == "old")
         # An idle rule would compare its ends only after minutes.
         shop.ask("SET", "sale:next", "next")

@@ -66,7 +66,7 @@ def _with_advice(error: str) -> str:
 
 
 def _rescue_store(store: Path, *, force: bool) -> bool:
-    """Return whether writes are lost, or may be."""
+    """Return whether writes are lost."""
     from twisted_kvs.storage.rescue import examined
 
     with examined(store) as found:
@@ -93,4 +93,4 @@ def _rescue_store(store: Path, *, force: bool) -> bool:
     echo(f"{store}: the node can start; it {outcome}")
     for copy in copies:
         echo(f"{copy} is a copy with your values; remove it when all is well")
-    return True
+    return found.lost_commits > 0
