@@ -133,7 +133,9 @@ class BackupTests(CommandCase):
         self.assertIn("reaches no replica that serves", self.said)
         self.assertEqual((self.directory / "monday").read_bytes(), saved)
         self.kvs("import", "--overwrite", "monday", "tuesday")
-        self.assertEqual(self.kvs("get", "a") + self.kvs("get", "b"), b"1\n2\n")
+        # The status is 5, because this node has not caught up.
+        values = [self.kvs("get", key, status=5) for key in "ab"]
+        self.assertEqual(values, [b"1\n", b"2\n"])
 
     def test_continuous_copy(self) -> None:
         """Another cluster gets every change, and the numbers as they were written."""
@@ -193,7 +195,8 @@ class BackupTests(CommandCase):
                 for line in map(json.loads, saved.splitlines())
             ]
             self.assertCountEqual(filter(None, found), wanted)
-            self.assertIn(b"%d keys" % len(wanted), self.kvs("import", "saved"))
+            printed = self.kvs("import", "--overwrite", "saved")
+            self.assertIn(b"%d keys" % len(wanted), printed)
 
     def test_token_with_a_prefix(self) -> None:
         """

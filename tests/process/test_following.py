@@ -297,6 +297,12 @@ class FollowTests(FollowingCase):
 class CheckTests(FollowingCase):
     """``kvs import --check``, without a cluster."""
 
+    def test_unknown_commands(self) -> None:
+        """A server that does not tell which commands it runs is not known to fit."""
+        self.begin()
+        said = self.kvs("import", "--check", url(self.ours), status=5)
+        self.assertIn(b"Its data fits", said)
+
     def test_fits_or_not(self) -> None:
         """
         ``--check`` names missing commands, keys beyond a limit, client libraries and

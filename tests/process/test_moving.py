@@ -346,15 +346,16 @@ class MovingTests(CommandCase, RedisServersCase):
             (b"\xef\xbb\xbf\r\n", "is empty"),
             (b"".join(whole.splitlines(keepends=True)[:2]), "before the backup did"),
         ):
-            self.kvs("import", "-", text=text, status=2)
+            self.kvs("import", "--overwrite", "-", text=text, status=2)
             self.assertIn(words, self.said)
-        self.kvs("import", "-", text=whole)
+        self.kvs("import", "--overwrite", "-", text=whole)
 
     def test_consul_and_etcd(self) -> None:
         """Exports of Consul and etcd are imported, from a file or from a pipe."""
         self.begin()
         self.kvs("import", str(EXPORTS / "consul.json"), status=5)
-        self.kvs("import", "-", text=(EXPORTS / "etcd.json").read_bytes(), status=5)
+        etcd = (EXPORTS / "etcd.json").read_bytes()
+        self.kvs("import", "--keep", "-", text=etcd, status=5)
         with Client(self.name) as kvs:
             values = [kvs.get(key) for key in ("app/colour", "/app/colour", "lock")]
         self.assertEqual(values, ["grün", "grün", None])

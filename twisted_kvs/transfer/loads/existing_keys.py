@@ -111,8 +111,9 @@ class ExistingKeys:
         """Name the keys that have only the beginning of a value that was noted."""
         if (prefix := values.prefix_of_beginnings()) is None:
             return []
-        found = filter(values.is_beginning, self._values(values, prefix))
-        return [*map(_in_words, found)]
+        # Accept a silent member: the load has seen the keys as this export does.
+        lines = backup.export(self._client, prefix, everything=False, warn=lambda _: 0)
+        return [*map(_in_words, filter(values.is_beginning, values.read(lines)))]
 
     def _values(self, values: ImportedValues, prefix: str) -> Iterator[LineValue]:
         client = self._client
