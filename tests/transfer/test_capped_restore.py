@@ -15,7 +15,7 @@ from typing import Any
 import apsw
 
 from tests.cli.machines import CommandsCase
-from tests.groups.machines import Machine, key_in
+from tests.groups.machines import Machine
 from tests.selection import slow
 from twisted_kvs.cli.commands import restore as command
 from twisted_kvs.client import Client, backup
@@ -24,30 +24,9 @@ from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.auth.client_tokens import encode_token
 from twisted_kvs.core.errors import Unanswered
 from twisted_kvs.transfer.backups import index as backup_index
-from twisted_kvs.transfer.backups.files import increment_header
 from twisted_kvs.transfer.loads import pipes, resumed_loads
 
-Line = dict[str, Any]
-PAGE = 50_000
-"""The cap of a group has room for 20 values of this size."""
-SECRET = "s" * 40
-
-
-def put(name: str, size: int = PAGE, **more: object) -> Line:
-    """Return the line of a value; all keys are in one group."""
-    return {"type": "key", "key": key_in(0, 2, f"{name}/"), "value": "x" * size, **more}
-
-
-def delete(name: str) -> Line:
-    """Return the line of a delete."""
-    return {"type": "key", "key": put(name)["key"], "deleted": True}
-
-
-def saved(day: int, lines: Iterable[Line]) -> bytes:
-    """Return a backup; only that of day 0 is a full one."""
-    head = increment_header(f"c{day - 1}") if day else b'{"type":"reset"}\n'
-    end = {"type": "checkpoint", "checkpoint": f"c{day}", "live": True}
-    return head + "".join(f"{json.dumps(one)}\n" for one in (*lines, end)).encode()
+from .backup_lines import JOBS, PAGE, SECRET, Line, delete, put, saved
 
 
 def state(lines: Iterable[Line]) -> dict[object, int]:
@@ -64,7 +43,6 @@ def state(lines: Iterable[Line]) -> dict[object, int]:
 
 
 ODD: Line = {"type": "key", "db": 3, "key_base64": "/w=="}
-JOBS: Line = {"type": "key", "key": "jobs", "kind": "list", "value": ["a", "b"]}
 MONDAY: list[Line] = [
     *[put(f"login{n}", 3) for n in range(5)],
     *[JOBS, JOBS | {"offset": 2}, JOBS | {"offset": 4}, ODD | {"value": "x" * 9}],

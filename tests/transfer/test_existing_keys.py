@@ -18,8 +18,8 @@ from twisted_kvs.core.auth.client_tokens import encode_token
 from twisted_kvs.transfer.backups.files import increment_header
 from twisted_kvs.transfer.loads import resumed_loads
 
+from .backup_lines import JOBS, SECRET, delete, put, saved
 from .foreign_exports import EXPORTS
-from .test_capped_restore import JOBS, SECRET, delete, put, saved
 
 EVERY_KIND = (
     "SET text x EX 9000",
