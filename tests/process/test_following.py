@@ -253,6 +253,25 @@ class FollowTests(FollowingCase):
         self.assertIn("the library f differs", self.ended(5))
         self.assertEqual(list(content(*redis)), [(0, b"later")])
 
+    def test_verify_a_busy_key(self) -> None:
+        """A key that was not compared is no success."""
+        self.begin()
+        redis, has_ended = self.server(), Event()
+        with connect(*redis) as theirs:
+
+            def count() -> None:
+                while not has_ended.wait(0.01):
+                    theirs.incr("hits")
+
+            writer = Thread(target=count)
+            writer.start()
+            try:
+                said = self.kvs("import", "--verify", url(redis), status=5)
+            finally:
+                has_ended.set()
+                writer.join()
+        self.assertIn(b"0 differ, 1 keep changing", said)
+
     def test_verify(self) -> None:
         """Each kind of difference is named, and nothing is written."""
         self.begin()
@@ -277,6 +296,12 @@ class FollowTests(FollowingCase):
 
 class CheckTests(FollowingCase):
     """``kvs import --check``, without a cluster."""
+
+    def test_unknown_commands(self) -> None:
+        """A server that does not tell which commands it runs is not known to fit."""
+        self.begin()
+        said = self.kvs("import", "--check", url(self.ours), status=5)
+        self.assertIn(b"Its data fits", said)
 
     def test_fits_or_not(self) -> None:
         """
