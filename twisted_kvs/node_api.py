@@ -228,7 +228,9 @@ class NodeApi(Protocol):
     ) -> Deferred[Watch]:
         """Open the change feed for one reader."""
 
-    def update_view(self, kind: str, name: Name) -> Deferred[ViewResult]:
+    def update_view(
+        self, kind: str, name: Name, *, force: bool = False
+    ) -> Deferred[ViewResult]:
         """Add or remove a member of the cluster, or move it to the end of the view."""
 
     def answer_peer(

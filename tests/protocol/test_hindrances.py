@@ -8,7 +8,7 @@ from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.errors import StoreLocked
 from twisted_kvs.core.messages.peer import Hindrance
-from twisted_kvs.replication.failover.handover import STALLED_S
+from twisted_kvs.replication.failover.successors import STALLED_S
 from twisted_kvs.simulation.world import disk
 
 

@@ -11,6 +11,7 @@ from twisted_kvs.commands import meter
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.replication.failover import handover
+from twisted_kvs.replication.failover.successors import STALLED_S
 from twisted_kvs.requests.write import staged_copies
 from twisted_kvs.simulation.world.redis_client import (
     SimulatedRedisClient,
@@ -83,9 +84,9 @@ class HandoverTests(LongStepCase):
         """The primary gives up, and both nodes log a node failure."""
         stopped = self.stop_after_transaction()
         self.cluster.advance(1)
-        self.slow_down(handover.STALLED_S + 5)
+        self.slow_down(STALLED_S + 5)
         with capturedLogs() as logs:
-            self.cluster.wait(stopped, limit_s=handover.STALLED_S + 4)
+            self.cluster.wait(stopped, limit_s=STALLED_S + 4)
             self.simulation.injector.end(0)
             self.cluster.advance(5)
         lines = [one for one in map(formatEvent, logs) if "node failure:" in one]

@@ -115,6 +115,8 @@ class Peer(Section, frozen=True, kw_only=True):
     writes_behind: Annotated[int | None, sum]
     equal: Annotated[bool, all]
     """Whether the peer and this node have the same writes."""
+    only_copies: Annotated[int | UnsetType, sum] = UNSET
+    """How many writes the peer has reported that no other live replica has reported."""
 
 
 class Site(Section, frozen=True, kw_only=True):

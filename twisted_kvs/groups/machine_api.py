@@ -22,7 +22,7 @@ from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.status import GroupStatuses, SilentGroup, Status
 from twisted_kvs.web.api import Answer, error_answer
 from twisted_kvs.web.messages.bodies import NodeDetails, Replicas, to_json
-from twisted_kvs.web.messages.parsing import parse_group
+from twisted_kvs.web.messages.parsing import parse_form, parse_group
 from twisted_kvs.web.operators.activity_api import RecentActivity
 from twisted_kvs.web.operators.conflicts_api import LostWrites
 from twisted_kvs.web.operators.group_metrics import join_metrics
@@ -39,6 +39,11 @@ _SHORT_HTTP: Procedure[RelayedRequest, Answer] = Procedure(
 )
 """The HTTP relay with a short time limit, for the status and the activity.  Clients
 give up on a node after a second, and would not learn which group is silent."""
+_REMOVAL: Procedure[RelayedRequest, Answer] = Procedure(
+    HTTP.name, RelayedRequest, Answer, limit_s=3600.0
+)
+"""The HTTP relay for the removal of a member, which may wait until its data is
+copied."""
 _Merge: TypeAlias = Callable[[list[Answer]], Answer]
 _Operation: TypeAlias = Callable[[HttpRequest], Deferred[Answer]]
 
@@ -51,8 +56,7 @@ def machine_operations(connections: GroupConnections) -> MachineOperations:
     ask_tolerantly = partial(_ask_tolerantly, connections)
     status = partial(ask_tolerantly, _SHORT_HTTP, _status)
     check_all = partial(ask_all, itemgetter(0))
-    # A view change that fails in some groups can be repeated in all.
-    update_view = partial(_one_or_all, connections, check_all)
+    update_view = partial(_update_view, connections)
     return {
         b"/health/live": check_all,
         b"/health/ready": check_all,
@@ -77,19 +81,33 @@ def _one_or_all(
     return of_all(request) if group is None else relay(connections, group, request)
 
 
+def _update_view(
+    connections: GroupConnections, request: HttpRequest
+) -> Deferred[Answer]:
+    is_removal = parse_form(request.query).get("type") == "remove"
+    procedure = _REMOVAL if is_removal else HTTP
+    if (group := parse_group(request.query, connections.groups)) is not None:
+        return relay(connections, group, request, procedure)
+    # A view change that fails in some groups can be repeated in all.
+    return _ask_all(connections, itemgetter(0), request, procedure)
+
+
 def _console(connections: GroupConnections, request: HttpRequest) -> Deferred[Answer]:
     group = parse_group(request.query, connections.groups)
     return relay(connections, group or 0, request, LONG_HTTP)
 
 
 def _ask_all(
-    connections: GroupConnections, merge: _Merge, request: HttpRequest
+    connections: GroupConnections,
+    merge: _Merge,
+    request: HttpRequest,
+    procedure: Procedure[RelayedRequest, Answer] = HTTP,
 ) -> Deferred[Answer]:
     def answer(answers: list[Answer]) -> Answer:
         failed = [one for one in answers if one.status != _OK]
         return failed[0] if failed else merge(answers)
 
-    calls = [relay(connections, group, request) for group in connections.groups]
+    calls = [relay(connections, n, request, procedure) for n in connections.groups]
     return gather(calls).addCallback(answer)
 
 

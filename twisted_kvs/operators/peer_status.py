@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import reduce
 from typing import Literal
 
 from attrs import define
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.core.causality import Name, VersionVector, leq
+from twisted_kvs.core.causality import EMPTY, Name, VersionVector, join, leq
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.status import Peer
 from twisted_kvs.metrics import Metric, gauge
@@ -74,7 +75,12 @@ class PeerStatus:
             if state.holds_all
             else None,
             equal=leq(durable, state.vv) and leq(state.vv, durable),
+            only_copies=_writes_behind(state.vv, self._at_other_replicas(peer)),
         )
+
+    def _at_other_replicas(self, peer: Name) -> VersionVector:
+        others = [name for name in self._members.replicas() if name != peer]
+        return reduce(join, map(self._replica_set.vv_of, others), EMPTY)
 
     def _compare_auth_file(
         self, peer: Name

@@ -2,7 +2,7 @@
 Answers requests to change the cluster's membership: operators send ``update_view``, and
 new nodes ask to join.
 
-Rule: R37, nodes that join by themselves.
+Rules: R16, view; R37, nodes that join by themselves.
 """
 
 from __future__ import annotations
@@ -37,6 +37,7 @@ from twisted_kvs.core.messages.peer import (
     ViewAnswer,
 )
 from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.replication.failover.last_copy import LastCopy
 from twisted_kvs.replication.messaging.answerers import Answerers, Asker
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.own_standing import OwnStanding
@@ -68,8 +69,9 @@ class ViewRequests:
     """This node's role, and whether it has caught up."""
     view_changes: ViewChanges
     messenger: Messenger
+    last_copy: LastCopy
 
-    async def update(self, kind: str, name: Name) -> ViewResult:
+    async def update(self, kind: str, name: Name, *, force: bool = False) -> ViewResult:
         """
         Add, remove or move a member: probe all members, change the view, and send it to
         them.
@@ -77,6 +79,9 @@ class ViewRequests:
         If the view already is as wanted, the answer is the same as after a change.
 
         :param kind: "add", "remove", or "last" to move it to the end of the order.
+            "check" changes nothing, and fails if the node has keys of its own.
+        :param force: whether a removal does not wait until the node's data is copied.
+        :raises Unanswered: if a removed node may still have the last copy of a write.
         :raises BadRequest: if the change is impossible for this member; nothing is
             changed.
         :raises NotServing: if this node has not joined yet: the change would found a
@@ -86,12 +91,15 @@ class ViewRequests:
         members = self.members
         members.check_joined()
         deadline = self.runtime.now() + self.runtime.settings.request_s
+        if kind == "check":
+            return await self._check_empty(name, deadline)
         is_adding = kind == "add" and name not in members.view.members
         if is_adding and name == members.me and not members.view.entries:
             return ViewResult(0, 1)
         if kind == "remove":
             self.view_changes.check_removable(name)
         probed, view_at_probe = set(members.peers), members.view
+        keeps_data = kind == "remove" and not force
         if is_adding and name != members.me:
             probed.add(name)
         answers = await self._probe(sorted(probed), deadline)
@@ -100,6 +108,8 @@ class ViewRequests:
         # new connection to it.
         dead = sorted(n for n in probed - responders if not members.sites.is_far(n))
         self._mark_dead(dead)
+        if keeps_data and name == members.me:
+            self._check_heirs(dead)
         change = None
         if kind == "add" and name not in members.view.members:
             change = self.view_changes.add(name, self._view_of(name, answers))
@@ -111,10 +121,49 @@ class ViewRequests:
         self.standing.update_role()
         await self._wait_durable(change, deadline)
         await self._send_view(sorted(responders), dead, deadline)
+        if keeps_data:
+            has_answered = name in responders or name == members.me
+            # A former member is not probed, but a repeated removal must wait, too.
+            is_heard = name not in probed and members.heard_lately(name)
+            await self.last_copy.wait_for_removed(
+                name, has_answered=has_answered or is_heard
+            )
         # Read again: another node may have changed the view meanwhile.
         view = members.view
         alive = (responders | {members.me}) & (view.members or {members.me})
         return ViewResult(view.numbers.get(name, 0), len(alive))
+
+    def _check_heirs(self, dead: list[Name]) -> None:
+        """Refuse the removal of this node if no other member can take its data."""
+        members = self.members
+        if self.replica.applied.vv and members.peers.issubset(dead):
+            raise BadRequest(
+                f"{members.me} is the last member that answers, and its data would "
+                "leave with it; start another member, or give the data up with "
+                "force=true (kvs remove --force)"
+            )
+
+    async def _check_empty(self, name: Name, deadline: float) -> ViewResult:
+        """
+        Check that adding a node would merge no keys that it has written alone.
+
+        :raises BadRequest: if it would, or if the node does not answer.
+        """
+        members = self.members
+        if name != members.me and name not in members.view.members:
+            own_vv = self.replica.durable.vv
+            answers = await self._probe([name], deadline)
+            view, answer = self._view_of(name, answers), answers[name]
+            assert isinstance(answer, HelloAnswer)
+            vv = own_vv if answer.vectors is None else answer.vectors.vv
+            # A node with a view is a former member, or is refused when it is added.
+            if vv and not view:
+                raise BadRequest(
+                    f"{name} has run alone, and its writes could replace or delete "
+                    "keys of the cluster; merge them with kvs add --merge, or start it "
+                    "with an empty data directory"
+                )
+        return ViewResult(members.view.numbers.get(name, 0), len(members.alive()))
 
     def register(self, answerers: Answerers) -> None:
         """Answer ``Join`` and ``AnnounceView``."""
@@ -180,6 +229,9 @@ class ViewRequests:
             return  # The peer's view was refused, so ignore whom it believes dead.
         self._mark_dead(message.dead)
         self.standing.update_role()
+        if change is not None and members.removed:
+            # The answer to the removal waits for the last writes of this node.
+            self.standing.gossip_with_all()
 
     def _mark_dead(self, names: list[Name]) -> None:
         for name in names:

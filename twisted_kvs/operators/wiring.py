@@ -41,6 +41,7 @@ class OperatorParts(Parts):
             replication.standing,
             cluster.view_changes,
             replication.messenger,
+            replication.last_copy,
         )
         self.conflicts = Conflicts(
             runtime, members, replica, storage, replication.messenger

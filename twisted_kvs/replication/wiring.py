@@ -22,6 +22,7 @@ from .compaction.backpressure import Backpressure
 from .compaction.compactor import Compactor
 from .compaction.store_pass import CompactionPasses
 from .failover.handover import Handover
+from .failover.last_copy import LastCopy
 from .failover.takeover import Takeover
 from .gossip.deltas import GossipDeltas
 from .gossip.exchange import Gossip
@@ -226,6 +227,16 @@ class ReplicationParts(Parts):
             self.probes,
             self.pulls,
         )
+        self.last_copy = LastCopy(
+            runtime,
+            members,
+            self.replica_set,
+            replica,
+            self.standing,
+            self.messenger,
+            self.exchanges,
+            is_stopping,
+        )
         self.handover = Handover(
             runtime,
             members,
@@ -237,6 +248,7 @@ class ReplicationParts(Parts):
             self.probes,
             self.takeover,
             self.exchanges,
+            self.last_copy,
         )
         self.seed_join = SeedJoin(
             runtime,

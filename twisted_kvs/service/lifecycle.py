@@ -14,7 +14,8 @@ it stops all its parts without waiting for one before the next.  So on SIGTERM,
 
 1. It drains: the node reports that it is not ready, but still answers, so that load
    balancers can send clients elsewhere.
-2. It hands over: a primary waits until the next primary has all its writes.
+2. It hands over: a primary waits until the next primary has all its writes, and a node
+   with the last copy of the data until another replica has it.
 3. It closes the ports, and answers the requests that it has accepted.
 4. It confirms its pops.  A pop takes a job from a queue, and the primary puts that job
    back unless it hears that a client has got it.  The job would then run twice.

@@ -6,7 +6,8 @@ Arguments: the name of the StatefulSet, the number of its pods, ``KVS_DRAIN_S``,
 
 New pods join by themselves.  This program does what only an operator may do: it removes
 surplus nodes, and adds those again that it has removed before.  Members that are no
-pods of the StatefulSet stay.
+pods of the StatefulSet stay.  So does a node that has stopped with the last copy of
+some data, as when its grace period was too short: its volume still has that data.
 """
 
 from __future__ import annotations
@@ -36,6 +37,13 @@ def connect(name: str) -> Client:
     return Client(f"{name}-client:8080", token=encode_token(token, secret))
 
 
+def may_have_last_copy(status: dict[str, Any], node: str) -> bool:
+    """Whether no live replica has caught up, or all lack writes of a stopped node."""
+    known = {**status["peers"], status["name"]: status}
+    serves = any(known[one]["standing"] == "serving" for one in status["replicas"])
+    return not serves or bool(known[node].get("only_copies"))
+
+
 def follow(client: Client, name: str, count: int, group: str, suffix: str) -> list[str]:
     """
     Make the changes that are possible now; return what is still to happen.
@@ -47,11 +55,23 @@ def follow(client: Client, name: str, count: int, group: str, suffix: str) -> li
     wanted = {f"{name}-{number}{suffix}" for number in range(count)}
     pods = set(filter(re.compile(rf"{name}-\d+{re.escape(suffix)}").fullmatch, members))
     # Only after a node has stopped: once it is removed, it refuses its last clients.
-    changes = [("remove", node) for node in sorted(pods - wanted - alive)]
+    stopped = sorted(pods - wanted - alive)
+    needed = [node for node in stopped if may_have_last_copy(status, node)]
+    changes = [("remove", node) for node in stopped if node not in needed]
     changes += [
         ("add", node) for node in sorted(wanted & set(status["numbers"]) - pods)
     ]
-    pending = [f"waiting for {node} to stop" for node in sorted(pods - wanted)]
+    pending = [
+        f"waiting for {node} to stop"
+        for node in sorted(pods - wanted)
+        if node not in needed
+    ]
+    pending += [
+        f"{node} has stopped, and may have the last copy of some data: keep its "
+        "volume, raise nodes again, and run kvs remove before you lower it; or give "
+        "the data up with kvs remove --force"
+        for node in needed
+    ]
     pending += [f"waiting for {node} to join" for node in sorted(wanted - alive)]
     # Otherwise the next upgrade could stop the last replica that has the data.
     known = {**status["peers"], status["name"]: status}

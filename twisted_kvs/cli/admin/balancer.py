@@ -32,10 +32,6 @@ The time that the nodes need to notice the silence comes on top.
 COPY_S = 3600.0
 """How long the balancer waits for a new replica to copy the data."""
 PROGRESS_S = 5.0
-_DATA_RISK = (
-    "; no live replica has caught up, so keys may be missing until you start it and "
-    "add it again"
-)
 
 
 class NotMoved(KVSError):
@@ -67,13 +63,20 @@ def read_status(client: Client) -> Status:
 
 
 def update_view(
-    client: Client, kind: str, node: str, group: int | None = None
+    client: Client,
+    kind: str,
+    node: str,
+    group: int | None = None,
+    *,
+    force: bool = False,
 ) -> dict[str, Value]:
     """
     Add a member, remove it or put it last in the view of one group, or of all groups.
+
+    :param force: whether a removal does not wait until the node's data is copied.
     """
     group_query = "" if group is None else f"&group={group}"
-    path = f"/kv-store/update_view?type={kind}{group_query}"
+    path = f"/kv-store/update_view?type={kind}{group_query}{'&force=true' * force}"
     try:
         return client.ask("PUT", path, {"ip_port": node})
     except Unanswered as error:
@@ -132,30 +135,39 @@ class Balancer:
 
         :raises BadRequest: if the machine that the client asks is no member, and so
             might not hear from a running machine.
+        :raises NotMoved: if the machine is silent, and may have the last copy of data.
         """
         began = self.now()
         while True:
             waited_s = self.now() - began
             groups = [one for one in self._read_groups() if isinstance(one, Status)]
-            if not all(name in one.view for one in groups):
+            with_it = [one for one in groups if name in one.view]
+            if not with_it:
                 return False
             _check_member(groups)
-            if all(_has_heard(one, name, within_s=waited_s) for one in groups):
-                return True
+            if all(_has_heard(one, name, within_s=waited_s) for one in with_it):
+                return with_it == groups
             if waited_s >= SILENCE_S:
-                risk = "" if all(map(_has_serving_replica, groups)) else _DATA_RISK
-                self.announce(f"{name} does not answer, so it hands nothing over{risk}")
+                _check_dispensable(with_it, name)
+                self.announce(f"{name} does not answer, so it hands nothing over")
                 return False
             self.sleep(POLL_S)
 
-    def wait_for_site(self, name: str) -> Status:
-        """Wait up to ``SILENCE_S`` for the site of a new member; return the status."""
+    def wait_for_member(self, name: str) -> Status:
+        """
+        Wait until a new member is alive, and its site is known; return the status.
+
+        :raises NotMoved: if it is not alive after ``SILENCE_S``.
+        """
         began = self.now()
         while True:
             status = read_status(self.client)
             is_known = name in status.site_of or not status.sites
-            if is_known or self.now() - began >= SILENCE_S:
+            is_alive, is_late = name in status.alive, self.now() - began >= SILENCE_S
+            if is_alive and (is_known or is_late):
                 return status
+            if is_late:
+                raise NotMoved(f"the member {name} does not answer; start it")
             self.sleep(POLL_S)
 
     def _read_groups(self) -> list[Status | SilentGroup]:
@@ -250,8 +262,20 @@ def _has_heard(group: Status, name: str, *, within_s: float) -> bool:
     return ago_s is not None and ago_s <= within_s
 
 
-def _has_serving_replica(group: Status) -> bool:
-    return any(group.member(name).standing == "serving" for name in group.replicas)
+def _check_dispensable(groups: Sequence[Status], name: str) -> None:
+    """Raise ``NotMoved`` if a silent member may have the last copy of some data."""
+    for group in groups:
+        others = [group.member(one) for one in group.replicas if one != name]
+        if not any(one.standing == "serving" for one in others):
+            risk = "no other replica has caught up"
+        elif name in group.peers and (count := group.peers[name].only_copies):
+            risk = f"no other replica has {count} of its writes"
+        else:
+            continue
+        raise NotMoved(
+            f"{name} was not removed: it does not answer, and {risk}; start it and run "
+            "this command again, or give its data up with --force"
+        )
 
 
 def _describe_lag(groups: Sequence[Status], leaving: str | None) -> str | None:

@@ -21,6 +21,8 @@ writes that clients may have seen, when there is no successor, when the successo
 tried its disk again in vain (``successors.py``), or after ``STALLED_S`` without
 progress.
 
+A replica that has not caught up is no successor; ``last_copy.py`` waits for it.
+
 ``Node.leave`` calls ``begin`` when the node starts to drain, and ``Node.hand_over``
 calls ``finish`` before the port for peers closes.  ``Node.beat`` calls ``beat``, which
 moves the role away from a primary that keeps running:
@@ -65,11 +67,10 @@ from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.committer import Committer
 
-from .successors import Successors
+from .last_copy import LastCopy
+from .successors import POLL_S, STALLED_S, Successors
 from .takeover import Takeover
 
-STALLED_S = 20.0
-"""A handover fails if it makes no progress for this long."""
 QUICK_S = 0.1
 """
 The primary resigns once its successor catches up within this time and two round trips.
@@ -79,8 +80,6 @@ RETURN_S, RETURN_MAX_S = 15.0, 960.0
 it gets the role.  Each handover doubles this time, so that the role does not flap with
 a node that keeps crashing.  It is reset after twice ``RETURN_MAX_S`` without a
 handover."""
-_POLL_S = 0.005, 0.1
-"""The shortest and the longest pause between two checks of the successor's progress."""
 
 
 class _Candidate(NamedTuple):
@@ -108,6 +107,7 @@ class Handover:
     probes: Probes
     takeover: Takeover
     exchanges: Exchanges
+    last_copy: LastCopy
 
     def __post_init__(self) -> None:
         self._drain_handover: Deferred[None] = succeed(None)
@@ -206,7 +206,12 @@ class Handover:
         self._drain_handover.cancel()
         if not self.members.alone:
             try:
+                # Stay the primary during a long copy.  Check again afterwards: the
+                # replica with the other copy may have been told to stop, too.
+                is_passed_on = await self.last_copy.pass_on()
                 await self._hand_over(may_return=False)
+                if is_passed_on:
+                    await self.last_copy.pass_on()
             except CancelledError:
                 self.primary_order.resign()
                 raise
@@ -244,7 +249,7 @@ class Handover:
         while order.has_unconfirmed() or (
             runtime.now() < until and not all(one.called for one in probes)
         ):
-            await deferLater(runtime.clock, _POLL_S[0])
+            await deferLater(runtime.clock, POLL_S[0])
 
     async def _close_gap(
         self, orders: list[PrimaryOrder], *, is_final: bool = False
@@ -321,7 +326,7 @@ class Handover:
                     return f"its disk {stuck}"
                 return successors.with_cause(f"{names[0]} {stuck}", names[0])
             awaited = names
-            pause_s = min(_POLL_S[0] + (now - began) / 10, _POLL_S[1])
+            pause_s = min(POLL_S[0] + (now - began) / 10, POLL_S[1])
             await deferLater(runtime.clock, pause_s)
         # No successor is left.  That is no failure if it happens at once, as when nodes
         # are stopped together.
