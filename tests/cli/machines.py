@@ -12,6 +12,8 @@ from tests.client.memory import MemoryClient, World
 from tests.groups.machines import ListeningNetwork, Machine, MachinesCase
 from twisted_kvs.cli.main import main
 from twisted_kvs.client import Client
+from twisted_kvs.replication.catch_up.delta_receiver import DeltaReceiver
+from twisted_kvs.replication.pushes.sender import Pushes
 from twisted_kvs.runtime import clock
 
 
@@ -50,3 +52,23 @@ class CommandsCase(MachinesCase):
         )
         self.assertEqual(result.exit_code, status, result.output)
         return result
+
+
+def stop_deltas(case: MachinesCase) -> Callable[[], None]:
+    """Let all nodes drop the deltas that they get; return what ends that."""
+
+    async def drop(*_: object, **__: object) -> None:
+        return None
+
+    return case.patch(DeltaReceiver, "take", drop).restore
+
+
+def die_with_a_write(case: MachinesCase, replica: Machine) -> None:
+    """End a replica whose last write the other nodes have heard of, but lack."""
+    stop_deltas(case)
+    case.patch(Pushes, "push", lambda *_, **__: None)
+    case.patch(Pushes, "speculate", lambda *_, **__: None)
+    replica.put("own")
+    case.network.advance(3)
+    replica.stop()
+    case.network.advance(4)

@@ -203,6 +203,30 @@ class FounderTests(JoinCase):
         self.assert_joined(first)
         self.assertEqual(self.cluster.versions(first), {"k0": "v"})
 
+    def test_without_its_disk_and_without_seeds(self) -> None:
+        """
+        A founder cannot tell such a start from its first one.  Once a member has
+        reached it, it answers with the cluster's data, also while it still copies it.
+        """
+        self.start(1, delta_part_versions_max=2)
+        [first] = self.names
+        self.join(NEW, first)
+        client = self.client()
+        for number in range(40):
+            client.put(first, f"k{number}", "v")
+        self.cluster.advance(1)
+        self.cluster.kill(first, keep_disk=False)
+        self.cluster.start([first], view=[first])
+        self.assertIsNone(self.client().get(first, "k39"))
+        self.cluster.disks[first].delay_s = 0.2, 0.2
+        node = self.cluster.nodes[first]
+        self.assertTrue(self.cluster.advance(4, until=lambda: not node.members.alone))
+        for _ in range(30):
+            reader = self.client()
+            self.assertNotEqual((reader.get(first, "k39"), reader.stale), (None, False))
+            self.cluster.advance(0.2)
+        self.assertEqual(self.client().get(first, "k39"), "v")
+
     def test_an_empty_seed_is_not_enough(self) -> None:
         """A seed that is silent may have the data."""
         self.start(1)

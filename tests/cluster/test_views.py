@@ -262,7 +262,7 @@ class SuccessorTests(ClusterCase):
         self.cluster.advance(3)
         self.cluster.network.cut(one, two)
         self.cluster.network.cut(two, one)
-        self.change_view(2, "remove", one)
+        self.change_view(2, "remove", one, force=True)
         reader = self.client()
         self.assertIsNone(reader.get(two, "k0"))
         self.assertTrue(reader.stale)
@@ -354,7 +354,7 @@ class LateSuccessorTests(ClusterCase):
         """
         one, two, three = (parse_name(f"10.0.0.{n}:8080") for n in (9, 10, 11))
         self.write_many(one)
-        self.change_view(2, "remove", one)
+        self.change_view(2, "remove", one, force=True)
         self.cluster.advance(0.5)
         self.simulation.injector.restart(1)
         self.assert_sure_with_all(two, three)
@@ -368,7 +368,7 @@ class LateSuccessorTests(ClusterCase):
         self.write_many(one)
         self.simulation.injector.restart(0)
         self.cluster.advance(0.12)
-        self.change_view(1, "remove", one)
+        self.change_view(1, "remove", one, force=True)
         self.assert_sure_with_all(two, three)
 
     def test_the_asked_node_does_not_reach_the_old_replica(self) -> None:

@@ -110,6 +110,10 @@ class ViewRequests:
         self._mark_dead(dead)
         if keeps_data and name == members.me:
             self._check_heirs(dead)
+        if kind == "add" and members.removed:
+            # A removed node is not told of later changes, such as the removal of name.
+            for view in _views(answers, view_at_probe).values():
+                self.standing.view_changed(self.view_changes.adopt(view, None))
         change = None
         if kind == "add" and name not in members.view.members:
             change = self.view_changes.add(name, self._view_of(name, answers))

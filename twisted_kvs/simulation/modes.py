@@ -144,6 +144,9 @@ PLAIN = Mode(
         form("drop_writes_at_proxy", NODE, NODE, needs="isolated-proxy"),
         form("restart_primary", DRAW, (False, False, True), needs="stop"),
         form("remove_primary", NODE, DRAW, needs="stop views"),
+        form(
+            "remove_replicas", DRAW, YES_NO, YES_NO, needs="crash slow-disk stop views"
+        ),
         form("move_primary", NODE, DRAW, needs="stop views"),
         form("restart_slow_primary", DRAW, needs="slow-disk stop"),
         form(

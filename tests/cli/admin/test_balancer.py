@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable
 from typing import Any
 
-from tests.cli.machines import CommandsCase
+from tests.cli.machines import CommandsCase, die_with_a_write, stop_deltas
 from tests.client.memory import MemoryClient
 from tests.groups.machines import PORT, Machine, key_in
 from tests.selection import slow
@@ -75,6 +75,26 @@ class MoveTests(_WithKeys):
         second.stop()
         self.assertEqual(held_by(first, new), [2, 2])
         self.assertEqual(groups_of(first)[0]["view"], [new.name, first.name])
+
+    def test_removal_outlasts_the_calls_between_groups(self) -> None:
+        """``update_view`` answers when each group has a second copy, however late."""
+        old, new = self.start(2, k=1)
+        resume = stop_deltas(self)
+        self.network.callLater(15, resume)
+        began, path = self.network.seconds(), "/kv-store/update_view?type=remove"
+        self.assertEqual(new.ask("PUT", path, {"ip_port": old.name}).status, 200)
+        self.assertGreater(self.network.seconds() - began, 15)
+        self.assertEqual([one["versions"] for one in groups_of(new)], [1] * GROUPS)
+
+    def test_add_of_a_node_with_keys(self) -> None:
+        """Without ``--merge`` no group adds the machine, if one group has a key."""
+        [first], new = self.start(1, k=1), self.machine(GROUPS)
+        new.put(KEYS[2])
+        said = self.kvs(first, "add", new.name, status=2).stderr
+        self.assertRegex(said, f"{new.name} has run alone.* kvs add --merge")
+        self.assertEqual({*[len(one["view"]) for one in groups_of(first)]}, {1})
+        self.kvs(first, "add", "--merge", new.name)
+        self.assertEqual({*[len(one["view"]) for one in groups_of(first)]}, {2})
 
     def test_a_move_waits_for_the_one_before(self) -> None:
         """No view changes while a new replica still catches up."""
@@ -283,11 +303,34 @@ class OneGroupTests(_WithKeys):
         self.assertEqual(self.view_of(first), [first.name, stand_in.name])
 
     def test_only_replica_is_dead(self) -> None:
-        """``remove`` removes the dead replica, and warns that keys may be missing."""
+        """The data of a dead replica is given up only with ``--force``."""
         dead, proxy = self.nodes(2, k=1)
         dead.stop()
-        said = self.kvs(proxy, "remove", dead.name).stderr
-        self.assertIn("no live replica has caught up, so keys may be missing", said)
+        said = self.refusal(proxy, dead)
+        self.assertRegex(said, "no other replica has caught up; .* with --force")
+        self.assertIn(dead.name, self.view_of(proxy))
+        self.kvs(proxy, "remove", "--force", dead.name)
+        self.assertEqual(self.view_of(proxy), [proxy.name])
+
+    def test_dead_replica_with_writes_of_its_own(self) -> None:
+        """Another replica serves, but is known to lack writes of the dead one."""
+        dead, _, proxy = self.nodes(3, k=2)
+        die_with_a_write(self, dead)
+        said = self.refusal(proxy, dead)
+        self.assertRegex(said, "no other replica has 1 of its writes; .* with --force")
+
+    def test_add_of_a_dead_member(self) -> None:
+        first, dead = self.nodes(2, k=2)
+        dead.stop()
+        said = self.kvs(first, "add", dead.name, status=3).stderr
+        self.assertIn(f"the member {dead.name} does not answer", said)
+
+    def test_former_member_returns_with_its_data(self) -> None:
+        """``add`` needs no flag for the cluster's own keys."""
+        first, second = self.nodes(2, k=2)
+        self.kvs(first, "remove", second.name)
+        self.kvs(first, "add", second.name)
+        self.assertEqual(self.view_of(first), [first.name, second.name])
 
     def test_removed_node_is_asked(self) -> None:
         """

@@ -41,7 +41,13 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.core.causality import Name, VersionVector, leq, meet
 from twisted_kvs.core.cluster.view import View
 from twisted_kvs.core.errors import PeerError, PeerUnreachable, Unanswered
-from twisted_kvs.core.messages.peer import Header, Hello, HelloAnswer, Standing
+from twisted_kvs.core.messages.peer import (
+    Header,
+    Hello,
+    HelloAnswer,
+    Hindrance,
+    Standing,
+)
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.gossip.running import Exchanges
 from twisted_kvs.replication.messaging.messenger import Messenger
@@ -61,7 +67,46 @@ class _Report(NamedTuple):
 
     vv: VersionVector
     view: View
-    header: Header
+    keeps_all: bool
+    """Whether the node stores all keys, and does not stop."""
+    parts_stored: int
+    is_full: bool = False
+
+    @classmethod
+    def of(cls, vv: VersionVector, view: View, header: Header) -> _Report:
+        keeps_all = header.holds_all and not header.is_stopping
+        is_full = header.hindrance is Hindrance.DISK_FULL
+        return cls(vv, view, keeps_all, header.parts_stored, is_full)
+
+
+@dataclass(slots=True)
+class _Copy:
+    """How far one heir is with the writes of the node that leaves."""
+
+    progress_at: float
+    heard_at: float
+    progress: tuple[int, int] = (0, 0)
+    """The parts of deltas that it has stored, and how many of the writes it has."""
+    full_s: float = 0.0
+    """For how long its disk was full in all.  Such an heir begins its copy again and
+    again, which looks like progress."""
+    is_complete: bool = False
+    is_asked: bool = False
+
+    def heard(self, report: _Report, wanted: VersionVector, now: float) -> None:
+        progress = report.parts_stored, sum(meet(wanted, report.vv).values())
+        if progress != self.progress:
+            self.progress, self.progress_at = progress, now
+        self.full_s += report.is_full * (now - self.heard_at)
+        self.heard_at, self.is_complete = now, leq(wanted, report.vv)
+
+    def obstacle(self, name: Name, now: float) -> str | None:
+        """Return why to wait no longer for this heir, or None."""
+        if self.full_s >= STALLED_S / 2:
+            return f"the disk of {name} is full"
+        if now - self.progress_at >= STALLED_S:
+            return f"{name} has made no progress for {STALLED_S:.0f} s"
+        return None
 
 
 @dataclass(eq=False, repr=False)
@@ -174,79 +219,79 @@ class LastCopy:
         :raises PeerError: if it does not answer.
         """
         view, header = self.members.reported_view, self.messenger.header()
-        own = _Report(self.replica.durable.vv, view, header)
+        vv = self.replica.durable.vv
         if name == self.members.me:
-            return own
+            return _Report.of(vv, view, header)
         limit_s = self.runtime.settings.gossip_progress_s
         answer = await self.messenger.ask(
             name, Hello(header), connect_s=_CONNECT_S, total_s=limit_s
         )
         if not isinstance(answer, HelloAnswer):
             return None
-        if answer.vectors is None:  # The digests are equal.
-            return own._replace(header=answer.header)
-        return _Report(answer.vectors.vv, View(answer.vectors.view), answer.header)
+        if answer.vectors is not None:  # Otherwise the digests are equal.
+            vv, view = answer.vectors.vv, View(answer.vectors.view)
+        return _Report.of(vv, view, answer.header)
 
     async def _wait_for_heir(
         self, leaver: Name, vv: VersionVector, goes_on: Callable[[], bool]
     ) -> str | None:
         """Wait until an heir has these writes.  Return None, or why none has them."""
-        runtime, members = self.runtime, self.members
-        began = progress_at = runtime.now()
-        stored: dict[Name, VersionVector] = {}
-        asked: set[Name] = set()
-        marker: object = None
+        runtime = self.runtime
+        began = had_heir_at = runtime.now()
+        copies: dict[Name, _Copy] = {}
         woken: Deferred[None] = Deferred()
 
-        async def ask(name: Name) -> None:
-            stored[name] = await self._stored_at(name)
-            asked.remove(name)
-            if leq(vv, stored[name]) and not woken.called:
+        async def ask(name: Name, copy: _Copy) -> None:
+            copy.is_asked = True
+            if report := await self._ask_heir(name):
+                copy.heard(report, vv, runtime.now())
+            copy.is_asked = False
+            if copy.is_complete and not woken.called:
                 woken.callback(None)
 
         while vv:
-            heirs = [name for name in self._heirs() if name != leaver]
-            if any(leq(vv, stored.get(name, {})) for name in heirs):
+            now = runtime.now()
+            heirs = {
+                name: copies.setdefault(name, _Copy(now, now))
+                for name in self._heirs()
+                if name != leaver
+            }
+            if any(copy.is_complete for copy in heirs.values()):
                 break
             if self.is_stopping():
-                return f"{members.me} stops"
+                return f"{self.members.me} stops"
             if not goes_on():
                 return "no other replica runs"
-            now = runtime.now()
-            progress = (
-                {
-                    (self.replica_set.of(n).parts_stored, *meet(vv, stored[n]).items())
-                    for n in heirs
-                    if n in stored
-                },
-                self.replica.staging.parts_stored,
-            )
-            if progress != marker:
-                marker, progress_at = progress, now
-            if now - progress_at >= STALLED_S:
-                names = ", ".join(heirs) or "no replica is left, so the copy"
-                return f"{names} has made no progress for {STALLED_S:.0f} s"
+            obstacles = [copy.obstacle(name, now) for name, copy in heirs.items()]
+            if heirs and all(obstacles):
+                return obstacles[0]
+            had_heir_at = now if heirs else had_heir_at
+            if now - had_heir_at >= STALLED_S:
+                return "no other replica answers"
             woken = Deferred()
-            for name in [name for name in heirs if name not in asked]:
-                if name in stored:
-                    self._hurry(leaver, name)
-                asked.add(name)
-                ensureDeferred(ask(name))
+            for name, copy in heirs.items():
+                if not copy.is_asked:
+                    if now > began:
+                        self._hurry(leaver, name)
+                    ensureDeferred(ask(name, copy))
             pause_s = min(POLL_S[0] + (now - began) / 10, POLL_S[1])
             await woken.addTimeout(pause_s, runtime.clock, lambda *_: None)
         return None
 
-    async def _stored_at(self, name: Name) -> VersionVector:
-        """Return the writes that a node has, if it is an heir by its own account."""
-        if self.members.peer(name).undiallable:
-            return self.replica_set.of(name).vv  # It reports in its own gossip.
-        try:
-            report = await self._ask(name)
-        except PeerError:
-            return {}
-        if report is None or report.view.removed(name) or report.header.is_stopping:
-            return {}
-        return report.vv if report.header.holds_all else {}
+    async def _ask_heir(self, name: Name) -> _Report | None:
+        """Return the report of a node, if it is an heir by its own account."""
+        peer, state = self.members.peer(name), self.replica_set.of(name)
+        if peer.undiallable and peer.view is not None:
+            # It reports in the exchanges that it starts.
+            report = _Report(state.vv, peer.view, state.holds_all, state.parts_stored)
+        else:
+            try:
+                if (answer := await self._ask(name)) is None:
+                    return None
+            except PeerError:
+                return None
+            report = answer
+        return report if report.keeps_all and not report.view.removed(name) else None
 
     def _hurry(self, leaver: Name, heir: Name) -> None:
         """Start gossip between the two nodes, if this node is one of them."""

@@ -1,0 +1,52 @@
+"""Ways to let a node leave with the last copy of the data (R16)."""
+
+from __future__ import annotations
+
+from tests.simulation.mutations.mutation import History, Mutation
+
+_TESTS = "tests.protocol.test_last_copy"
+
+MUTATIONS = (
+    Mutation(
+        "R16",
+        "a removal is answered before another replica has the data",
+        'keeps_data = kind == "remove" and not force',
+        "keeps_data = False",
+        History("put node=n0; remove_replicas at_once=True force=False"),
+    ),
+    Mutation(
+        "R16",
+        "a removed node stops before another replica has the data",
+        "obstacle = await self._wait_for_heir(members.me, vv, self._may_find_heir)",
+        "obstacle = None",
+        History("put node=n0; remove_replicas at_once=True force=True"),
+    ),
+    Mutation(
+        "R16",
+        "a member stops while the only other replica catches up",
+        "if not members.removed and any(map(self._serves, self._heirs_in_reach())):",
+        "if not members.removed:",
+        f"{_TESTS}.StopTests.test_a_member_waits_for_a_replica_that_catches_up",
+    ),
+    Mutation(
+        "R16",
+        "a node relies on the copy of a replica that stops",
+        "if not members.peer(n).is_stopping]",
+        "]",
+        f"{_TESTS}.StopTests.test_two_replicas_stop_together",
+    ),
+    Mutation(
+        "R16",
+        "a node with the last copy counts as dead after one missed probe",
+        "while has_answered or not any(map(self._serves, self._heirs())):",
+        "while has_answered:",
+        f"{_TESTS}.RemovalTests.test_a_busy_node_is_not_taken_for_dead",
+    ),
+    Mutation(
+        "R16",
+        "a node that has lost its disk goes on serving when it hears of its cluster",
+        "return old.members == {name} and not all(map(old.knows, new.members))",
+        "return False",
+        "tests.cluster.test_joins.FounderTests.test_without_its_disk_and_without_seeds",
+    ),
+)
