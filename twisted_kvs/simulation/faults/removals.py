@@ -101,4 +101,4 @@ class Removals:
             self._injector.stop(node)
         else:
             self._injector.kill(node)
-        check_copied(self._testbed, gone, had, excuse)
+        check_copied(self._testbed.cluster, self._testbed.verdicts, gone, had, excuse)
