@@ -9,6 +9,8 @@ Rule: R16, view.
 
 from __future__ import annotations
 
+from itertools import compress
+
 from attrs import define
 from twisted.internet.defer import Deferred
 
@@ -24,8 +26,8 @@ from twisted_kvs.simulation.workloads.clients import Clients
 from .injector import FaultInjector
 from .quiet_periods import QuietPeriods
 
-SLOW_MS = 300
-"""The longest commit of a successor, so that its copy outlasts a view change."""
+STALL_MS = 2800
+"""How long the disks of the successors stall, so that a copy outlasts a view change."""
 COPY_S = 120.0
 """Seconds within which a removal is answered."""
 
@@ -42,9 +44,9 @@ class Removals:
     @operation
     def remove_replicas(self, draw: int, at_once: bool, force: bool) -> None:
         """
-        Remove the replicas through the proxies, end them, and add them again.
+        Remove the replicas, end them, and add them again.
 
-        :param at_once: whether all removals are sent together, to different proxies.
+        :param at_once: whether all removals are sent together, to different replicas.
         :param force: whether the removals do not wait.  The replicas are then stopped
             in order; otherwise they are killed.
         """
@@ -62,30 +64,29 @@ class Removals:
         self._clients.put(draw, testbed.names.index(replicas[0]), draw)
         self._clients.finish()
         for node in proxies:
-            injector.slow(node, SLOW_MS)
+            injector.stall(node, STALL_MS)
 
         had = joined(*[vv_on(testbed.cluster.disks[name]) for name in replicas])
         gone: list[Name] = []
         for names in [replicas] if at_once else [(name,) for name in replicas]:
+            asked = [name for name in replicas if name not in gone]
             removals = [
-                self._remove(proxies[(draw + number) % len(proxies)], name, force=force)
+                self._remove(asked[(draw + number) % len(asked)], name, force=force)
                 for number, name in enumerate(names)
             ]
-            for name, removal in zip(names, removals, strict=True):
-                if testbed.cluster.wait(removal, limit_s=COPY_S):
-                    gone.append(name)
-                    self._end(name, gone, had, excuse, is_orderly=force)
+            results = [testbed.cluster.wait(one, limit_s=COPY_S) for one in removals]
+            for name in compress(names, results):
+                gone.append(name)
+                self._end(name, gone, had, excuse, is_orderly=force)
         injector.readd_removed()
 
-    def _remove(self, at: int, name: Name, *, force: bool) -> Deferred[bool]:
+    def _remove(self, at: Name, name: Name, *, force: bool) -> Deferred[bool]:
         """Remove a member; the result says whether that has succeeded."""
-        testbed = self._testbed
+        testbed, node = self._testbed, self._testbed.cluster.nodes[at]
         testbed.events["view change asked"] += 1
-        node = testbed.cluster.nodes[testbed.at(at)]
         removal = testbed.timeline.change_view(node, "remove", name, force=force)
-        return removal.addCallbacks(lambda _: True, self._injector.refused).addCallback(
-            bool
-        )
+        answered = removal.addCallbacks(lambda _: True, self._injector.refused)
+        return answered.addCallback(bool)
 
     def _end(
         self,
