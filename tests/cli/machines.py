@@ -60,7 +60,8 @@ def stop_deltas(case: MachinesCase) -> Callable[[], None]:
     async def drop(*_: object, **__: object) -> None:
         return None
 
-    return case.patch(DeltaReceiver, "take", drop).restore
+    restore: Callable[[], None] = case.patch(DeltaReceiver, "take", drop).restore
+    return restore
 
 
 def die_with_a_write(case: MachinesCase, replica: Machine) -> None:
