@@ -65,7 +65,7 @@ class CatchingUpTests(RedisCase):
             for at in (1, 2):
                 self.begin(3, k=1)
                 release = self.hold_copies(1)
-                self.change_view(2, kind, self.names[0])
+                self.change_view(2, kind, self.names[0], force=True)
                 self.assert_waits(at, 4, release)
 
     def test_delta_asked_for_before_a_promotion(self) -> None:
@@ -123,14 +123,14 @@ class CatchingUpTests(RedisCase):
         self.begin(4, k=2)
         release = self.hold_copies(2, 3)
         for name in self.names[:2]:
-            self.change_view(3, "remove", name)
+            self.change_view(3, "remove", name, force=True)
         self.assert_waits(3, 4, release)
 
     def test_copy_takes_long(self) -> None:
         """A Redis client gets an error at last, an HTTP client a flagged answer."""
         self.begin(2, k=1)
         self.hold_copies(1)
-        self.change_view(1, "remove", self.names[0])
+        self.change_view(1, "remove", self.names[0], force=True)
         reply = self.connect(1).ask("GET", "text", limit_s=12)
         self.assert_refused(reply, "TRYAGAIN this node has not caught up")
         self.assertIsNone(self.client().get(self.names[1], "text"))
