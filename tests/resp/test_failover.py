@@ -72,8 +72,7 @@ class HandoverTests(FailoverCase):
         """
         self.hold_pushes(self.first)
         self.assertEqual(self.lines[self.first].ask("SETNX", "lock", "one"), 1)
-        self.simulation.injector.view(self.first, self.first)
-        self.cluster.advance(0.02)
+        self.change_view(self.first, "remove", self.names[self.first], force=True)
         self.assertEqual(self.lines[self.other].ask("SETNX", "lock", "two"), 0)
 
     def test_the_drain(self) -> None:
