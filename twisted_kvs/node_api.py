@@ -236,7 +236,9 @@ class NodeApi(Protocol):
     def export(self, options: ExportOptions, payload: Payload) -> Deferred[Export]:
         """Take the snapshot for a backup."""
 
-    def update_view(self, kind: str, name: Name) -> Deferred[ViewResult]:
+    def update_view(
+        self, kind: str, name: Name, *, force: bool = False
+    ) -> Deferred[ViewResult]:
         """Add or remove a member of the cluster, or move it to the end of the view."""
 
     def answer_peer(
