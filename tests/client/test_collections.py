@@ -11,7 +11,6 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
 from twisted_kvs.cli.commands.conflicts import explain
-from twisted_kvs.cli.commands.keys import key_fields
 from twisted_kvs.client import backup
 from twisted_kvs.commands import collection_chunks, list_chunks
 from twisted_kvs.core.errors import BadRequest
@@ -80,14 +79,11 @@ class ReadTests(CollectionCase):
         self.assertEqual(self.kvs.members("set"), expected)
 
     def test_only_the_length(self) -> None:
-        """The feed and kvs why show only the length; an import refuses that line."""
-        for key, found in next(iter(self.kvs.watch(""))).keys.items():
-            assert found is not None
-            self.assertEqual((found.kind, found.length, found.value), (key, 400, None))
+        """Listings and kvs why show only the length; an import refuses that line."""
+        listed = self.kvs.ask("GET", "/v1/keys")["keys"]
+        for key, fields in zip(VALUES, listed, strict=True):
             why = explain(self.kvs.ask("GET", f"/v1/versions/{key}"))
             self.assertIn(f"{key} of length 400", why)
-            fields = key_fields(self.kvs, key, found)
-            del fields["stale"]
             with self.assertRaisesRegex(BadRequest, "0 of 400 fields or members"):
                 backup.load(self.kvs, [json.dumps(fields).encode()])
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from twisted_kvs.client import Mirror
+from twisted_kvs.client import Mirror, NoReplicaReached
 from twisted_kvs.client.protocol.session import NoResponse, Pause
 from twisted_kvs.client.protocol.watching import (
     ChangeFeed,
@@ -145,9 +145,26 @@ class MirrorTests(_Carried):
         self.now += 7
         self.assertEqual(self.mirror.age_s, 7)
         with self.assertRaises(StopIteration):
-            actions.send(lines(checkpoint("4", stale=True)))
+            actions.send(lines(checkpoint("4")))
+        self.perform(self.mirror.update(), lines(checkpoint("5", stale=True)))
         self.assertEqual(dict(self.mirror.items()), {"1": 2})
         self.assertEqual((self.mirror.age_s, self.mirror.stale), (0, True))
+
+    def test_a_stale_listing_is_no_beginning(self) -> None:
+        stale = HEAD + lines(RESET, checkpoint("1", stale=True))
+        with self.assertRaises(NoReplicaReached):
+            self.perform(self.mirror.update(), None, stale)
+
+    def test_a_stale_listing_removes_no_keys(self) -> None:
+        first = lines(RESET, key("a/1", 1), checkpoint("1"))
+        self.perform(self.mirror.update(), None, HEAD + first)
+        actions = self.mirror.update()
+        self.perform(actions, lines(RESET, checkpoint("2", stale=True)))
+        self.assertEqual(self.mirror.copy(), {"1": 1})
+        self.assertIsInstance(self.mirror.error, NoReplicaReached)
+        with self.assertRaises(StopIteration):
+            actions.send(lines(key("a/2", 2), checkpoint("3")))
+        self.assertEqual((self.mirror.copy(), self.mirror.error), ({"2": 2}, None))
 
     def test_expiry(self) -> None:
         """A value disappears when it expires, even before its deletion arrives."""
@@ -162,8 +179,9 @@ class MirrorTests(_Carried):
         """A field disappears when it expires, and a hash with its last field."""
         times = {"x": "101.000000", "y": "102.000000"}
         line = key("a/1", {"x": "1", "y": "2"}, kind="hash", field_expires=times)
-        content = lines(RESET, line, checkpoint("1", stale=True))
+        content = lines(RESET, checkpoint("0"), line, checkpoint("1", stale=True))
         self.perform(self.mirror.update(), None, HEAD + content)
+        self.perform(self.mirror.update())
         self.wall_s += 1
         self.assertEqual(self.mirror["1"], {"y": "2"})
         self.wall_s += 1

@@ -88,7 +88,7 @@ class _InMemory(promises.Promises):
 
     def test_stale_answers(self) -> None:
         """If the only node left lacks a write of the session, the client says so."""
-        kvs = self.connect(self.names[0], self.names[3])
+        kvs = self.connect(self.names[0], self.names[3], raise_unknown=False)
         self.wait(kvs.put("mine/1", 1))
         self.assertEqual(promises.listed(self.kind, kvs, "mine/"), ["mine/1"])
         self.assertFalse(kvs.stale)
@@ -105,8 +105,8 @@ class _InMemory(promises.Promises):
         self.assertFalse(kvs.stale)
 
     def test_unknown(self) -> None:
-        """A client can ask for an error where the only node left lacks the data."""
-        kvs = self.connect(self.names[0], self.names[3], raise_unknown=True)
+        """A client raises an error where the only node left lacks the data."""
+        kvs = self.connect(self.names[0], self.names[3])
         self.wait(kvs.put("k", 1))
         self.assertEqual(self.wait(kvs.get("nothing", "default")), "default")
         for name in self.names[:3]:
@@ -115,6 +115,7 @@ class _InMemory(promises.Promises):
             lambda: kvs.get("k", "default"),
             lambda: kvs.get_many(["k"]),
             lambda: promises.listed(self.kind, kvs, method="items"),
+            lambda: kvs.run(["LRANGE", "k", 0, -1]),
         ):
             with self.assertRaises(NoReplicaReached):
                 self.wait(ask())

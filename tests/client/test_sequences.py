@@ -12,7 +12,6 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
 from twisted_kvs.cli.commands.conflicts import explain
-from twisted_kvs.cli.commands.keys import key_fields
 from twisted_kvs.client import backup
 from twisted_kvs.core.errors import BadRequest, Unanswered
 from twisted_kvs.web.answers import Answers
@@ -59,14 +58,10 @@ class ReadTests(SequenceCase):
         self.assertEqual(self.kvs.get("q"), ["a" * 65] * 1000)
 
     def test_only_the_length(self) -> None:
-        """The feed and kvs why show only the length; an import refuses that line."""
-        found = next(iter(self.kvs.watch(""))).keys["q"]
-        assert found is not None
-        self.assertEqual((found.kind, found.length, found.value), ("list", 2500, None))
+        """Listings and kvs why show only the length; an import refuses that line."""
         why = explain(self.kvs.ask("GET", "/v1/versions/q"))
         self.assertIn("list of length 2500", why)
-        fields = key_fields(self.kvs, "q", found)
-        del fields["stale"]
+        [fields] = self.kvs.ask("GET", "/v1/keys")["keys"]
         with self.assertRaisesRegex(BadRequest, "0 of 2500 elements"):
             backup.load(self.kvs, [json.dumps(fields).encode()])
 

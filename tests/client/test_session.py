@@ -14,7 +14,7 @@ from twisted_kvs.client import BadAnswer, NoNodeReached
 from twisted_kvs.client.batch import put
 from twisted_kvs.client.connections.http1 import Response
 from twisted_kvs.client.connections.pool import LATE
-from twisted_kvs.client.protocol import calls
+from twisted_kvs.client.protocol import calls, reading
 from twisted_kvs.client.protocol.session import (
     ANSWER_S,
     CALLS_MAX,
@@ -50,10 +50,10 @@ class PayloadTests(SessionCase):
 
     def test_calls_in_parallel(self) -> None:
         """Parallel calls do not wait for each other; the next one has all payloads."""
-        begun = [self.begin(calls.read(self.session, "k"))[0] for _ in range(3)]
+        begun = [self.begin(reading.read(self.session, "k"))[0] for _ in range(3)]
         for number, call in enumerate(begun):
             self.end(call, found(f"v1.{number}"))
-        last, request = self.begin(calls.read(self.session, "k"))
+        last, request = self.begin(reading.read(self.session, "k"))
         self.assertEqual(self.payloads(request), {"v1.0", "v1.1", "v1.2"})
         self.end(last, found("v1.all"))
         self.assertEqual(self.session.payload, "v1.all")
@@ -66,7 +66,7 @@ class PayloadTests(SessionCase):
         answered: set[int] = set()
         for number in range(3000):
             if len(running) < CALLS_MAX and rng.random() < 0.6:
-                call, request = self.begin(calls.read(self.session, "k"))
+                call, request = self.begin(reading.read(self.session, "k"))
                 sent = self.payloads(request)
                 self.assertLessEqual(len(sent), 16)
                 known = set[int]().union(*(covered[payload] for payload in sent))
@@ -80,7 +80,7 @@ class PayloadTests(SessionCase):
 
     def test_a_404_is_a_read(self) -> None:
         """The session keeps the payload of a 404, because a missing value was read."""
-        call, _ = self.begin(calls.read(self.session, "k"))
+        call, _ = self.begin(reading.read(self.session, "k"))
         missing = {"result": "error", "msg": "no such key"}
         answer = response(404, missing, "KVS-Causal-Payload: v1.a")
         self.assertIsNone(self.end(call, answer))
@@ -89,7 +89,7 @@ class PayloadTests(SessionCase):
     def test_a_long_payload(self) -> None:
         """A payload that is too long for a header is sent in the body."""
         long = "v1." + "a" * 10_000
-        _, request = self.begin(calls.read(self.make(payload=long), "k"))
+        _, request = self.begin(reading.read(self.make(payload=long), "k"))
         head, _, body = request.partition("\r\n\r\n")
         self.assertNotIn("KVS-Causal-Payload", head)
         self.assertEqual(json.loads(body), {"causal_payload": long})
@@ -185,16 +185,16 @@ class RetryTests(SessionCase):
     def test_no_node_from_the_beginning(self) -> None:
         """If no node has ever answered, each is tried only once."""
         error = self.fail_until_the_end(
-            calls.read(self.session, "k"), NoResponse("refused", False)
+            reading.read(self.session, "k"), NoResponse("refused", False)
         )
         self.assertIs(type(error), NoNodeReached)
         self.assertLess(self.now, 0.1)
 
     def test_all_nodes_restart(self) -> None:
         """If nodes have answered before, a call retries until its time limit."""
-        self.end(self.begin(calls.read(self.session, "k"))[0], found("v1.a"))
+        self.end(self.begin(reading.read(self.session, "k"))[0], found("v1.a"))
         error = self.fail_until_the_end(
-            calls.read(self.session, "k"), NoResponse("refused", False)
+            reading.read(self.session, "k"), NoResponse("refused", False)
         )
         self.assertIs(type(error), NoNodeReached)
         self.assertApproximates(self.now, 3.0, 0.1)
@@ -207,19 +207,19 @@ class RetryTests(SessionCase):
             (200, b"[]"),
             (404, b""),
         ):
-            call, _ = self.begin(calls.read(self.session, "k"))
+            call, _ = self.begin(reading.read(self.session, "k"))
             call.send(response(status, body))
             self.assertEqual(self.end(call, found("v1.a")).value, 1)
         self.session = self.make()
         error = self.fail_until_the_end(
-            calls.read(self.session, "k"), response(200, b"")
+            reading.read(self.session, "k"), response(200, b"")
         )
         self.assertIn("is not a node of this store", str(error))
 
     def test_a_gateway_without_nodes(self) -> None:
         """The error is a ``BadAnswer``, and for a write also ``Unanswered``."""
         failed = response(502, b"<html>")
-        error = self.fail_until_the_end(calls.read(self.session, "k"), failed)
+        error = self.fail_until_the_end(reading.read(self.session, "k"), failed)
         self.assertIsInstance(error, BadAnswer)
         self.assertIsInstance(error, NoNodeReached)
         write = calls.put(self.session, {"key": "k", "value": 1}, 1)
@@ -266,19 +266,19 @@ class StaleTests(SessionCase):
 
     def test_another_node_has_the_value(self) -> None:
         """After a stale answer, the next node is tried, and later calls begin there."""
-        call, _ = self.begin(calls.read(self.session, "k"))
+        call, _ = self.begin(reading.read(self.session, "k"))
         request = self.sent(call.send(self.missing()))
         # With that payload, the node would have to fetch the writes of the first one.
         self.assertNotIn("v1.x", request)
         self.assertEqual(self.end(call, found("v1.a")).value, 1)
         self.assertEqual((self.session.payload, self.session.stale), ("v1.a", False))
-        self.assertIn("Host: 10.0.0.2", self.begin(calls.read(self.session, "k"))[1])
+        self.assertIn("Host: 10.0.0.2", self.begin(reading.read(self.session, "k"))[1])
 
     def test_the_best_stale_answer(self) -> None:
         """If all answers are stale, the call returns the latest value at once."""
         for answers in ((5, 7, None), (7, None, 5), (None, 5, 7)):
             self.session = self.make()
-            call, _ = self.begin(calls.read(self.session, "k"))
+            call, _ = self.begin(reading.read(self.session, "k"))
             *first, last = [self.old(n) if n else self.missing() for n in answers]
             for answer in first:
                 self.sent(call.send(answer))
@@ -287,20 +287,20 @@ class StaleTests(SessionCase):
 
     def test_nodes_that_are_cut_off(self) -> None:
         """With a stale answer, a read does not wait for nodes that were just silent."""
-        call, _ = self.begin(calls.read(self.session, "k"))
+        call, _ = self.begin(reading.read(self.session, "k"))
         call.send(NoResponse(LATE))
         call.send(self.missing())
         self.assertIsNone(self.end(call, NoResponse(LATE)))
-        call, request = self.begin(calls.read(self.session, "k"))
+        call, request = self.begin(reading.read(self.session, "k"))
         self.assertIn("Host: 10.0.0.2", request)
         self.assertEqual(self.end(call, self.old(5)).value, 5)
         self.now += SKIP_TIMED_OUT_S + 1
-        call, _ = self.begin(calls.read(self.session, "k"))
+        call, _ = self.begin(reading.read(self.session, "k"))
         self.assertNotIn("Host: 10.0.0.2", self.sent(call.send(self.old(5))))
 
     def test_time_is_over(self) -> None:
         """At its time limit, a read returns the stale answer that it has."""
-        call, _ = self.begin(calls.read(self.session, "k"))
+        call, _ = self.begin(reading.read(self.session, "k"))
         call.send(self.old(5))
         self.now += 3
         self.assertEqual(self.end(call, NoResponse(LATE)).value, 5)
@@ -341,24 +341,24 @@ class ErrorTests(SessionCase):
         for kind in errors.BadPayload, errors.NotServing, errors.ValueDamaged:
             status, body, headers, _ = error_answer(kind("why"))
             refusal = response(status, body, *map(": ".join, headers))
-            error = self.fail_until_the_end(calls.read(self.make(), "k"), refusal)
+            error = self.fail_until_the_end(reading.read(self.make(), "k"), refusal)
             self.assertIs(type(error), kind)
 
     def test_a_damaged_value(self) -> None:
         """A read asks the next node, which may have an intact copy."""
-        call, _ = self.begin(calls.read(self.session, "k"))
+        call, _ = self.begin(reading.read(self.session, "k"))
         refusal = response(500, {"result": "error"}, "KVS-Error: value_damaged")
         self.assertIsInstance(call.send(refusal), Send)
 
     def test_a_value_that_python_refuses(self) -> None:
         """The error says why, and no other node is tried."""
-        call, _ = self.begin(calls.read(self.session, "k"))
+        call, _ = self.begin(reading.read(self.session, "k"))
         with self.assertRaisesRegex(KVSError, "refuses a value.*4300 digits"):
             call.send(response(200, b'{"result":"success","value":%b}' % (b"7" * 5000)))
 
     def test_token(self) -> None:
         """An access token goes with every request, without the newline of its file."""
         _, request = self.begin(
-            calls.read(self.make(" v1.a\n", token="kvs.abc\r\n"), "k")
+            reading.read(self.make(" v1.a\n", token="kvs.abc\r\n"), "k")
         )
         self.assertIn("\r\nAuthorization: Bearer kvs.abc\r\n", request)

@@ -154,10 +154,11 @@ class History:
                     self.note(f"another client at {node}: READONLY; LRANGE {key}")
                     _send(self._lines[node], ["READONLY"], read)
                 # Unlike LRANGE, GET leaves no record that would replace the client's.
-                fields = _fresh(get(node, key, self._payload)).fields
-                shown = fields.get("value", [])
-                found = fields.get("length", 0), shown
-                self._compare(found, (len(expected), expected[: len(shown) or None]))
+                answer = _fresh(get(node, key, self._payload))
+                if answer.status == 413:
+                    self._compare(answer.headers["kvs-length"], str(len(expected)))
+                else:
+                    self._compare(answer.fields.get("value", []), expected)
 
     def _compare(self, found: object, expected: object) -> None:
         if found != expected and not self.difference:

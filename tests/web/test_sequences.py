@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+
+import json
 from urllib.parse import quote
 
 from tests.resp.queues import internal_keys, jobs
@@ -30,14 +32,25 @@ class LongListTests(KindCase):
         self.ask("RPUSH", "q", *JOBS)
 
     def test_reads(self) -> None:
-        """A GET has the first elements; listings have only the length."""
+        """A GET is refused; listings, versions and the feed have only the length."""
         for at in (REPLICA, PROXY):
-            found = self.get("/kv-store/q", at)
-            self.assertEqual((found["length"], found["value"]), (1200, JOBS[:1000]))
-            raw = self.http(at, "GET", "/v1/raw/q")
-            self.assertEqual(raw.headers["kvs-length"], "1200")
-            [state] = self.get("/v1/keys", at)["keys"]
-            self.assertEqual((state["length"], state["value"]), (1200, []))
+            for path in ("/kv-store/q", "/v1/raw/q"):
+                refused = self.http(at, "GET", path)
+                self.assertEqual(refused.status, 413)
+                self.assertEqual(refused.headers["kvs-length"], "1200")
+                self.assertIn(b"KVS.ELEMENTS KEY list 0", refused.body)
+            feed = self.http(at, "GET", "/v1/watch?follow=false").body
+            for state in (
+                self.get("/v1/keys", at)["keys"][0],
+                self.get("/v1/versions/q", at)["versions"][0],
+                json.loads(feed.splitlines()[1]),
+            ):
+                self.assertEqual((state["length"], "value" in state), (1200, False))
+
+    def test_the_longest_list_of_a_get(self) -> None:
+        self.ask("LTRIM", "q", 0, 999)
+        self.cluster.advance(0.1)
+        self.assertEqual(self.get("/kv-store/q")["value"], JOBS[:1000])
 
     def test_concurrent_pushes(self) -> None:
         """The versions have their own lengths, and that of their merge."""

@@ -34,7 +34,7 @@ class _BaseClient(Generic[_Connection, _Semaphore]):
         payload: str = "",
         timeout_s: Duration = TIMEOUT_S,
         parse_number: Callable[[str], Value] | None = None,
-        raise_unknown: bool = False,
+        raise_unknown: bool = True,
         db: int | None = None,
     ) -> None:
         """
@@ -51,9 +51,8 @@ class _BaseClient(Generic[_Connection, _Semaphore]):
         :param timeout_s: time limit for a call with all its retries.
         :param parse_number: converts the text of each JSON number in an answer.  By
             default it becomes an ``int``, or a ``float``, which may lose digits.
-        :param raise_unknown: raise ``NoReplicaReached`` if the nodes that answer may
-            lack data.  By default, a read then finds no value, and a listing may be
-            incomplete.
+        :param raise_unknown: False: if the nodes that answer may lack data, return what
+            they have, instead of raising ``NoReplicaReached``.  Check ``stale`` then.
         :param db: the number of a database of Redis clients.  With it, keys may be any
             bytes; in a ``str``, lone surrogates stand for bytes that are not UTF-8.
         """

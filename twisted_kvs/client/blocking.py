@@ -19,7 +19,7 @@ from .connections.nodes import NodeAddress
 from .connections.pool import CLOSED, addresses, reason
 from .errors import NoNodeReached
 from .mirror import Mirror
-from .protocol import calls, listing, merging
+from .protocol import calls, listing, merging, reading
 from .protocol.merging import Word, Words
 from .protocol.session import (
     ANSWER_S,
@@ -66,11 +66,11 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
 
     def get(self, key: Text, default: Value = None) -> Value:
         """Return the value of a key, or ``default`` if it has none."""
-        return self._run(calls.get(self._session, key, default))
+        return self._run(reading.get(self._session, key, default))
 
     def read(self, key: Text) -> Found | None:
         """Return the value of a key with its ETag and metadata; None if absent."""
-        return self._run(calls.read(self._session, key))
+        return self._run(reading.read(self._session, key))
 
     def put(
         self,

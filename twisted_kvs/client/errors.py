@@ -14,9 +14,8 @@ class NoNodeReached(KVSError):
 
 class NoReplicaReached(NoNodeReached):
     """
-    The nodes that answer may lack the value, so it is unknown whether there is one.
-
-    Only clients with ``raise_unknown`` raise this.
+    The nodes that answer may lack data, so a value may exist or have more items, or a
+    list may have more keys.  Nothing was changed.
     """
 
     code = "no_replica_reached"

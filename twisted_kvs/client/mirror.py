@@ -9,7 +9,7 @@ from threading import Lock
 from twisted_kvs.core.errors import BadCheckpoint, KVSError
 
 from .arguments import Text
-from .protocol.session import Pause, Session
+from .protocol.session import Pause, Session, no_replica_reached
 from .protocol.watching import PAUSE_MAX_S, ChangeFeed, StreamActions
 from .results import Found, Value
 
@@ -19,8 +19,9 @@ class Mirror(Mapping[str, Value]):
     A read-only local copy of a prefix, which the change feed keeps up to date.
 
     It maps keys, without the prefix, to values.  Reading it asks no node.  It has what
-    one node showed ``age_s`` ago, and never only a part of a batch.  During an outage
-    it stays as it is and grows old; then it continues.
+    one node showed ``age_s`` ago, and never only a part of a batch.  Only a large value
+    may be newer: it is read after its change.  During an outage the mirror stays as it
+    is and grows old; then it continues.
 
     Threads may share it.  To see several keys at one moment, use ``copy``.  Do not
     change the values: each read returns the same object.
@@ -114,7 +115,8 @@ class Mirror(Mapping[str, Value]):
         """
         Wait until the change feed has caught up, and apply its changes, if any.
 
-        :raises KVSError: if the nodes refuse, and the mirror has no content yet.
+        :raises KVSError: if the nodes refuse or may lack keys, and the mirror has no
+            content yet.
         """
         # Collect changes until the feed has caught up; earlier states are incomplete.
         reset, live = False, False
@@ -135,6 +137,12 @@ class Mirror(Mapping[str, Value]):
                 reset, keys = True, {}
             keys.update(changes.keys)
             live = changes.live
+            if live and reset and changes.stale and self._session.raise_unknown:
+                # Keep the old content until the node has all keys.
+                self.error = no_replica_reached(self._session.nodes.first.url)
+                if self._confirmed_at is None:
+                    raise self.error
+                live = False
         self._apply(keys, reset=reset)
         self.stale, self.error = changes.stale, None
 

@@ -85,7 +85,7 @@ class TwistedClient(
         payload: str = "",
         timeout_s: Duration = TIMEOUT_S,
         parse_number: Callable[[str], Value] | None = None,
-        raise_unknown: bool = False,
+        raise_unknown: bool = True,
         db: int | None = None,
     ) -> None:
         """

@@ -107,7 +107,8 @@ class GroupFeeds:
             return None
         if batch is None:
             return None
-        return GroupBatch(batch.reset, *self._lines.parts_of(batch))
+        parts = self._lines.parts_of(batch, is_backup=watch.is_backup)
+        return GroupBatch(batch.reset, *parts)
 
     def _close(self, reader: str) -> None:
         watch = self._watches.pop(reader, None)

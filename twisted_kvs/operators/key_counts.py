@@ -70,8 +70,10 @@ class KeyCounter:
             counts = page.counts if page else None
             if page and counts is None and may_list:
                 counts = await self._list(payload, began)
-            if counts is not None:
-                self._last_counts, self.counted_at = dict(sorted(counts.items())), began
+            if page and counts is not None:
+                self._last_counts = dict(sorted(counts.items()))
+                if page.fresh:
+                    self.counted_at = began
         except KVSError:
             pass  # Clients check their connection with INFO, so it must not fail.
         except Exception:
@@ -104,4 +106,4 @@ class KeyCounter:
         assert isinstance(page, Listed), page
         # Prefer the last counts to a stale page: a proxy that reaches no replica knows
         # only its own writes.
-        return page if page.fresh or not self._last_counts else None
+        return page if page.fresh or self.counted_at is None else None

@@ -32,7 +32,7 @@ from twisted_kvs.client.base import _BaseClient, _Semaphore
 from twisted_kvs.client.connections.http1 import Response
 from twisted_kvs.client.connections.nodes import NodeAddress
 from twisted_kvs.client.connections.pool import Idle, reason
-from twisted_kvs.client.protocol import calls, listing, merging
+from twisted_kvs.client.protocol import calls, listing, merging, reading
 from twisted_kvs.client.protocol.merging import Word, Words
 from twisted_kvs.client.protocol.session import (
     Action,
@@ -126,12 +126,12 @@ class _AsyncMethods(_BaseClient[_Connection, _Semaphore]):
     @_call
     def get(self, key: Text, default: Value = None) -> Actions[Value]:
         """Return the value of a key, or ``default`` if it has none."""
-        return calls.get(self._session, key, default)
+        return reading.get(self._session, key, default)
 
     @_call
     def read(self, key: Text) -> Actions[Found | None]:
         """Return the value of a key with its ETag and metadata; None if absent."""
-        return calls.read(self._session, key)
+        return reading.read(self._session, key)
 
     @_call
     def put(

@@ -1,4 +1,4 @@
-"""The client's calls for single keys and batches, as generators of I/O actions."""
+"""The client's calls for writes and versions, as generators of I/O actions."""
 
 from __future__ import annotations
 
@@ -8,71 +8,26 @@ from collections.abc import Mapping, Sequence
 from twisted_kvs.client.arguments import Text, text, whole_number, whole_seconds
 from twisted_kvs.client.results import (
     Fate,
-    Found,
+    Omitted,
     Results,
     Value,
     Version,
     Versions,
     Write,
     Written,
-    decode_found,
     decode_value,
     encode_fields,
     encode_key,
     kind_of,
-    with_details,
 )
-from twisted_kvs.core.errors import BadRequest, KVSError, NotFound
+from twisted_kvs.core.errors import KVSError
 
-from .sequences import ElementPages
-from .session import Actions, Call, Session, quote
+from .reading import read
+from .session import Actions, Call, Session, never, quote
 
 LINKS_S = 30.0
 """The additional timeout of a request about links, which may concern a thousand shops.
 Head office does that work in small steps, between the requests of other clients."""
-
-
-def read(session: Session, key: Text) -> Actions[Found | None]:
-    """Read a key; a large value takes several requests."""
-    key = session.name("key", key)
-    found = yield from _read_state(session, key)
-    if found is None or not found.length or found.value is not None:
-        return found
-    pages = ElementPages(session, key, found.kind, db=session.db or 0, prefix=key)
-    value, times = yield from pages.all()
-    stale = found.stale or pages.stale
-    return with_details(found._replace(value=value, stale=stale), len(value), times)
-
-
-def _read_state(session: Session, key: Text) -> Actions[Found | None]:
-    if session.db is not None:
-        path = f"/v1/keys?key={quote(key)}{session.in_db}"
-        answer = yield from session.request(Call("GET", path, prefix=key, key=key))
-        return decode_found(answer.fields["keys"][0], stale=answer.stale)
-    if not key:
-        raise BadRequest("got an empty key, expected at least one character")
-    try:
-        answer = yield from session.request(
-            Call("GET", f"/kv-store/{quote(key)}", prefix=key, key=key)
-        )
-    except NotFound:
-        return None
-    fields, headers = answer.fields, answer.headers
-    if "value" not in fields:
-        raise BadRequest(f"{key!r} is a reserved name, not a key")
-    # Add what the headers say, under the names that a listing has for it.
-    fields["etag"] = headers.get("etag", "").strip('"')
-    fields["expires"] = headers.get("kvs-expires")
-    fields["siblings"] = int(headers.get("kvs-siblings", 1))
-    if headers.get("kvs-encoding") == "base64":
-        fields["base64"] = fields["value"]
-    return decode_found(fields, stale=answer.stale)
-
-
-def get(session: Session, key: Text, default: Value) -> Actions[Value]:
-    """Read only the value of a key."""
-    found = yield from read(session, key)
-    return default if found is None else found.value
 
 
 def put(session: Session, write: Write, acks: int) -> Actions[Written]:
@@ -143,9 +98,26 @@ def write_batch(
 
 
 def versions(session: Session, key: Text, dot: str | None) -> Actions[Versions]:
-    """Read the siblings of a key."""
+    """Read the siblings of a key, and the whole value that it shows."""
+    found = yield from list_versions(session, key, dot)
+    is_single = len(found.versions) == 1 and isinstance(
+        found.versions[0].value, Omitted
+    )
+    if not (is_single or isinstance(found.merged, Omitted)):
+        return found
+    whole = yield from read(session, key)
+    if whole is None or whole.etag != found.etag:
+        return found  # That value belongs to other versions.
+    if isinstance(found.merged, Omitted):
+        return found._replace(merged=whole.value)
+    return found._replace(versions=(found.versions[0]._replace(value=whole.value),))
+
+
+def list_versions(session: Session, key: Text, dot: str | None) -> Actions[Versions]:
+    """Read the siblings of a key in one request; large values are ``Omitted``."""
     key = session.name("key", key)
-    call = Call("GET", versions_path(key, dot, session.db), prefix=key, key=key)
+    path = versions_path(key, dot, session.db)
+    call = Call("GET", path, prefix=key, key=key, suffices=never)
     fields = (yield from session.request(call)).fields
     write = fields.get("write")
     return Versions(
@@ -181,7 +153,7 @@ def ask(
     """Send a request that is not about keys, and that may be repeated."""
     body = None if fields is None else encode_fields(fields)
     extra_s = LINKS_S if path.startswith("/kvs/links") else 0.0
-    call = Call(method, path, body, plain=True, extra_s=extra_s)
+    call = Call(method, path, body, plain=True, extra_s=extra_s, suffices=never)
     return (yield from session.request(call)).fields
 
 

@@ -6,10 +6,17 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import AnyStr, TypeAlias, TypeVar
 
 from twisted_kvs.client.arguments import Text, optional_text, wrong_type
-from twisted_kvs.client.results import Value, decode_key, decode_names, decode_value
+from twisted_kvs.client.results import (
+    Omitted,
+    Value,
+    decode_key,
+    decode_names,
+    decode_value,
+)
 from twisted_kvs.core.errors import TooLarge
 
-from .session import Actions, Call, Session, quote
+from .reading import has_plain_values, read
+from .session import Actions, Call, Session, never, quote
 
 PAGE_KEYS = 1000
 NAMED_KEYS_MAX = 100
@@ -40,7 +47,7 @@ def names(session: Session, prefix: Text, delimiter: str, after: str) -> Pages[s
 def items(session: Session, prefix: Text, after: str) -> Pages[tuple[str, Value]]:
     """Return one page of a listing: keys with a prefix and their values, sorted."""
     fields = yield from _page(session, prefix, after, {})
-    return list(_values(fields)), fields["next"]
+    return (yield from _values(session, fields)), fields["next"]
 
 
 def get_many(session: Session, keys: Iterable[AnyStr]) -> Actions[dict[AnyStr, Value]]:
@@ -54,16 +61,20 @@ def get_many(session: Session, keys: Iterable[AnyStr]) -> Actions[dict[AnyStr, V
         chunk = chunks.pop()
         query = "".join(f"&key={quote(key)}" for key in chunk)
         path = f"/v1/keys?{query[1:]}{session.in_db}"
-        call = Call("GET", path, prefix=chunk[0], key=chunk[0])
+        call = Call(
+            "GET", path, prefix=chunk[0], key=chunk[0], suffices=has_plain_values
+        )
         try:
             fields = (yield from session.request(call)).fields
-            values |= {session.name("key", key): one for key, one in _values(fields)}
         except TooLarge:
             if len(chunk) == 1:
                 raise
             # Halve the request: the values are too large together.
             half = len(chunk) // 2
             chunks += [chunk[:half], chunk[half:]]
+        else:
+            for key, value in (yield from _values(session, fields)):
+                values[session.name("key", key)] = value
     # Return each key in the type that the caller used: str or bytes.
     return {
         key if isinstance(key, str) else bytes(key): values[name]
@@ -78,16 +89,25 @@ def _page(
     prefix = session.prefix(prefix)
     params: dict[str, Text] = {"prefix": prefix, "after": after, **query}
     text = "".join(f"&{name}={quote(one)}" for name, one in params.items() if one)
-    call = Call(
-        "GET", f"/v1/keys?limit={PAGE_KEYS}{text}{session.in_db}", prefix=prefix
-    )
+    path = f"/v1/keys?limit={PAGE_KEYS}{text}{session.in_db}"
+    call = Call("GET", path, prefix=prefix, suffices=never)
     return (yield from session.request(call)).fields
 
 
-def _values(fields: Mapping[str, Value]) -> Iterator[tuple[str, Value]]:
+def _values(
+    session: Session, fields: Mapping[str, Value]
+) -> Actions[list[tuple[str, Value]]]:
+    """Return the keys of a listing that have a value; read those that it omits."""
+    pairs = []
     for entry in fields["keys"]:
-        if "deleted" not in entry:
-            yield decode_key(entry), decode_value(entry)
+        if "deleted" in entry:
+            continue
+        key, value = decode_key(entry), decode_value(entry)
+        if not isinstance(value, Omitted):
+            pairs.append((key, value))
+        elif found := (yield from read(session, key)):
+            pairs.append((key, found.value))
+    return pairs
 
 
 def _split_keys(keys: Iterable[Text]) -> Iterator[list[Text]]:

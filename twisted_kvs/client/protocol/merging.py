@@ -30,8 +30,9 @@ from twisted_kvs.client.results import (
 )
 from twisted_kvs.core.errors import KVSError, TooLarge, Unanswered
 
+from .reading import etag_of
 from .sequences import by_score
-from .session import Actions, Call, Session
+from .session import Actions, Call, Session, never, no_replica_reached
 
 Word: TypeAlias = str | bytes | int | float
 """An argument of a Redis command, such as a member; a number is sent as text."""
@@ -43,6 +44,7 @@ _POPS = {"LPOP", "RPOP", "LMPOP", "BLPOP", "BRPOP", "BLMPOP"}
 list."""
 _ATOMIC_MAX = 10_000
 """A set or sorted set with up to this many members is read atomically."""
+_SCAN_COUNT = 5000
 
 
 def run(
@@ -77,8 +79,13 @@ def run(
         key=key if isinstance(key, Text) else "",
         reads=acks is None,
         once=acks is not None and not only_pops,
+        suffices=never,
     )
-    results = (yield from session.request(call)).fields["results"]
+    answer = yield from session.request(call)
+    # Without this header the commands have only read, perhaps from too few writes.
+    if answer.stale and session.raise_unknown and "kvs-acks" not in answer.headers:
+        raise no_replica_reached(answer.node.url)
+    results = answer.fields["results"]
     if results is None:
         raise Unanswered("the commands were executed, but their results were lost")
     return [_result(one) for one in results]
@@ -183,16 +190,32 @@ def _read_all(
     Return the reply of a command that reads a whole set or sorted set, in any order.
     A large set is scanned: the command would block the node, or be refused.
     """
+    cursor, items = yield from run_one(session, scan, key, ("0", "COUNT", _SCAN_COUNT))
+    if cursor == "0":
+        return list(items)
+    # Scan again if the key changes meanwhile, for the reason given in ``reading``.
+    after = yield from etag_of(session, key)
+    for _ in range(2):
+        before, items = after, (yield from _scan(session, key, scan))
+        if len(items) <= _ATOMIC_MAX * (2 if scan == "ZSCAN" else 1):
+            with suppress(TooLarge):
+                return list((yield from run_one(session, name, key, words)))
+        if not (after := (yield from etag_of(session, key))):
+            return []
+        if after == before:
+            break
+    return list(items)
+
+
+def _scan(session: Session, key: Text, scan: str) -> Actions[list[Value]]:
     items: list[Value] = []
-    cursor, scans = "0", 0
-    while cursor != "0" or not scans:
-        cursor, part = yield from run_one(session, scan, key, (cursor, "COUNT", 5000))
+    cursor = "0"
+    while True:
+        words = cursor, "COUNT", _SCAN_COUNT
+        cursor, part = yield from run_one(session, scan, key, words)
         items += part
-        scans += 1
-    if scans > 1 and len(items) <= _ATOMIC_MAX * (2 if scan == "ZSCAN" else 1):
-        with suppress(TooLarge):
-            items = yield from run_one(session, name, key, words)
-    return items
+        if cursor == "0":
+            return items
 
 
 def _word(word: object) -> str | dict[str, str]:

@@ -14,7 +14,7 @@ from twisted_kvs.client.results import (
     words_of,
 )
 
-from .session import PAUSE_MAX_S, Actions, Call, Pause, Session
+from .session import PAUSE_MAX_S, Actions, Call, Pause, Session, no_replica_reached
 
 
 class ElementPages:
@@ -71,6 +71,8 @@ class ElementPages:
         elements: list[Value] = []
         while not self.has_ended:
             elements += yield from self.next()
+            if self.stale and self._session.raise_unknown:
+                raise no_replica_reached(self._session.nodes.first.url)
         value, parse = to_value(elements, self._kind), self._session.parse_number
         if self._kind == "zset" and parse:
             value = {n: x if isinf(x) else parse(repr(x)) for n, x in value.items()}

@@ -14,7 +14,7 @@ from typing import TypeAlias
 from twisted_kvs.client import batch as writes
 from twisted_kvs.client.arguments import Duration, Text
 from twisted_kvs.client.connections.nodes import Nodes
-from twisted_kvs.client.results import Value, Versions
+from twisted_kvs.client.results import Omitted, Value, Versions
 from twisted_kvs.core.errors import BadRequest, ConditionFailed
 
 from . import calls
@@ -44,7 +44,13 @@ def update(
                 f"the key has a {kind}, and update would make plain JSON of it; use "
                 f"the calls for a {kind}, or put"
             )
-        value = function([one.value for one in found.versions if not one.deleted])
+        values = [one.value for one in found.versions if not one.deleted]
+        if any(isinstance(one, Omitted) for one in values):
+            raise BadRequest(
+                "a concurrent version of the key is too large to be read, and update "
+                "would replace it unseen; use put"
+            )
+        value = function(values)
         # Send no condition after a stale read: a stale node does not check conditions.
         is_conditional = not scoped.stale
         etag = found.etag if is_conditional and found.etag else None
@@ -70,7 +76,7 @@ def _read_versions(
     """
     sent = session.payload
     scoped = session.with_deadline(sent, until)
-    versions = yield from calls.versions(scoped, key, None)
+    versions = yield from calls.list_versions(scoped, key, None)
     session.learn(scoped.payload, instead_of=tuple(sent.split(",")), stale=scoped.stale)
     if scoped.stale:
         # Read again without the payload, and use only this node.  The payload names
@@ -79,5 +85,5 @@ def _read_versions(
         # so the write must go to this node, too.
         one_node = Nodes((session.nodes.first,))
         scoped = session.with_deadline("", until, one_node)
-        versions = yield from calls.versions(scoped, key, None)
+        versions = yield from calls.list_versions(scoped, key, None)
     return scoped, versions

@@ -11,6 +11,8 @@ Invariants:
   checkpoint of a broken stream are dropped, and the next stream repeats them.
 * Once a feed has returned a batch, it goes on for ever, on any node.  Only an answer
   that would be the same on all nodes ends it, such as an expired access token.
+* A batch has whole values.  The stream has only the length of a large value, so the
+  feed reads it before it returns the batch.
 """
 
 from __future__ import annotations
@@ -24,10 +26,11 @@ from twisted_kvs.client.arguments import Text, optional_text
 from twisted_kvs.client.connections.http1 import BODY_BYTES_MAX, BadResponse, Response
 from twisted_kvs.client.connections.nodes import NodeAddress
 from twisted_kvs.client.connections.pool import CLOSED
-from twisted_kvs.client.errors import NoNodeReached
+from twisted_kvs.client.errors import NoNodeReached, NoReplicaReached
 from twisted_kvs.client.results import (
     Changes,
     Found,
+    Omitted,
     Value,
     decode_found,
     decode_json,
@@ -36,10 +39,12 @@ from twisted_kvs.client.results import (
 )
 from twisted_kvs.core.errors import FallbackSide, KVSError, Unanswered
 
+from .reading import read as read_whole
 from .session import (
     ANSWER_S,
     NOT_EXECUTED,
     Action,
+    Actions,
     Call,
     NoResponse,
     Outcome,
@@ -113,7 +118,7 @@ class ChangeFeed:
         self._values = values
         self._extra_query = extra_query or {}
         self._has_checkpoint = False
-        """Whether the feed has ever delivered a checkpoint.  From then on, failed
+        """Whether the feed has ever had a complete batch.  From then on, failed
         connections are retried without a time limit."""
         self._failure_count = 0
         """How many tries to connect failed since the last checkpoint; decides the
@@ -142,9 +147,11 @@ class ChangeFeed:
         until = now() + self._session.timeout_s
         failures: dict[str, str] = {}
         turned_away = 0
-        while not self._ready_batches:
+        while True:
             node = self._node or (yield from self._session.choose(ANSWER_S))
             try:
+                if self._ready_batches:
+                    return (yield from self._take_batch())
                 if self._node is None:
                     yield from self._listen(node)
                 else:
@@ -160,6 +167,8 @@ class ChangeFeed:
                 if self._failure_count % len(nodes) == 0:
                     may_retry = nodes.has_answered and now() < until
                     if not (self._has_checkpoint or may_retry):
+                        if isinstance(error, NoReplicaReached):
+                            raise
                         raise NoNodeReached(
                             f"no node answers: {describe_failures(failures)}"
                         ) from None
@@ -169,10 +178,24 @@ class ChangeFeed:
                 # Drop the stream, or the next call would miss its unread lines.
                 self._node = None
                 raise
-        changes, payload = self._ready_batches.popleft()
+
+    def _take_batch(self) -> Actions[Changes]:
+        """Return the next batch with whole values; it stays ready if a read fails."""
+        changes, payload = self._ready_batches[0]
         self._session.learn(payload, instead_of=(self._payload,), stale=changes.stale)
         self._payload = payload
-        return changes
+        keys, is_ahead = dict(changes.keys), False
+        for key, etag in _omitted(changes).items():
+            keys[key] = whole = yield from read_whole(self._session, key)
+            is_ahead |= whole is None or whole.etag != etag
+        self._ready_batches.popleft()
+        if is_ahead:
+            # Begin a new stream.  This one may have older states than those just read,
+            # and a line for each change of a busy value, which would be read each time.
+            self._ready_batches.clear()
+            self._node, self._since = None, changes.checkpoint
+        self._has_checkpoint, self._failure_count = True, 0
+        return changes._replace(keys=keys)
 
     def _listen(self, node: NodeAddress) -> StreamActions[None]:
         """Begin a stream after the last checkpoint."""
@@ -252,7 +275,16 @@ class ChangeFeed:
         changes = Changes(keys, self._reset, fields["live"], self._since, stale)
         self._ready_batches.append((changes, fields.get("causal_payload", "")))
         self._keys, self._reset = {}, False
-        self._has_checkpoint, self._failure_count = True, 0
+        self._has_checkpoint |= not _omitted(changes)
+
+
+def _omitted(changes: Changes) -> dict[str, str]:
+    """Return the keys of a batch that lack their large values, with their ETags."""
+    return {
+        key: found.etag
+        for key, found in changes.keys.items()
+        if isinstance(found, Found) and isinstance(found.value, Omitted)
+    }
 
 
 def pause_s(rounds: int) -> float:

@@ -67,7 +67,7 @@ class KeyWrite(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Makes ``value`` a counter, a hash, a set, a sorted set, a list or a stream."""
     length: int | msgspec.UnsetType = msgspec.UNSET
     """The full length of a value with a ``kind``.  The write is refused if it has
-    another, so that writing back a truncated read does not lose the rest."""
+    another, so that writing back a part does not lose the rest."""
     last_id: str | msgspec.UnsetType = msgspec.UNSET
     """The greatest id that a stream has had, if that entry was deleted."""
     base64: bytes | msgspec.UnsetType = msgspec.UNSET
@@ -235,6 +235,8 @@ def parse_value(
     """
     value = item.value
     if item.kind is not msgspec.UNSET and value is msgspec.UNSET:
+        if item.length is not msgspec.UNSET:
+            raise _incomplete(kind_named(item.kind), 0, item.length)
         raise BadRequest("only a write with a value has a kind")
     value_kind = kind_named(item.kind) if item.kind else ValueKind.STRING
     if (offset or item.length is not msgspec.UNSET) and value_kind.is_string:
@@ -281,19 +283,23 @@ def _pack_if_complete(chunk: SequenceChunk | CollectionChunk, item: KeyWrite) ->
     """
     Encode a value; refuse it if it is empty, or has another ``length``.
 
-    A read shows only a part of a large value; writing that back would lose the rest.
+    Writing back a part of a large value would lose the rest.
     """
-    if item.length not in (msgspec.UNSET, chunk.end):
-        units = "elements" if chunk.kind.is_sequence else "fields or members"
-        raise BadRequest(
-            f"the value has {chunk.end} of {item.length} {units}; kvs export copies "
-            "large values whole, as does kvs watch --all"
-        )
+    if item.length is not msgspec.UNSET and item.length != chunk.end:
+        raise _incomplete(chunk.kind, chunk.end, item.length)
     if chunk.end == chunk.before and chunk.kind is not ValueKind.STREAM:
         raise BadRequest(
             f"a {item.kind} cannot be empty; to remove it, send deleted: true"
         )
     return chunk.pack()
+
+
+def _incomplete(kind: ValueKind, count: int, length: int) -> BadRequest:
+    units = "elements" if kind.is_sequence else "fields or members"
+    return BadRequest(
+        f"the value has {count} of {length} {units}; kvs export copies large values "
+        "whole, as does kvs watch --all"
+    )
 
 
 def _condition(item: BatchWrite) -> tuple[str, ...] | None:

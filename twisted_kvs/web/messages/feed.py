@@ -7,6 +7,7 @@ Rule: R26, feed.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -35,28 +36,37 @@ class FeedLines:
         )
 
     def stream(self, watch: Watch) -> Stream:
-        return Stream(_FeedChunks(watch, self.of), LINES)
+        write = partial(self.of, is_backup=watch.is_backup)
+        return Stream(_FeedChunks(watch, write), LINES)
 
-    def of(self, batch: Watched) -> bytes:
-        """Return the lines of a batch; the last line is its checkpoint."""
+    def of(self, batch: Watched, *, is_backup: bool = False) -> bytes:
+        """
+        Return the lines of a batch; the last line is its checkpoint.
+
+        :param is_backup: ``Watch.is_backup``, on which all readers of a batch agree.
+        """
         text = self._texts.get(batch)
         if text is None:
-            keys, end = self._write(batch)
+            keys, end = self._write(batch, is_backup)
             text = self._texts[batch] = _RESET * batch.reset + keys + to_json(end)
         return text
 
-    def parts_of(self, batch: Watched) -> tuple[bytes, CheckpointLine]:
+    def parts_of(
+        self, batch: Watched, *, is_backup: bool
+    ) -> tuple[bytes, CheckpointLine]:
         """Return the lines about the keys of a batch, and its checkpoint."""
         parts = self._parts.get(batch)
         if parts is None:
-            parts = self._parts[batch] = self._write(batch)
+            parts = self._parts[batch] = self._write(batch, is_backup)
         return parts
 
-    def _write(self, batch: Watched) -> tuple[bytes, CheckpointLine]:
+    def _write(self, batch: Watched, is_backup: bool) -> tuple[bytes, CheckpointLine]:
         lines = [
             # Replace line breaks; they occur only as whitespace in a stored JSON value,
             # since strings escape them.
-            _encode(line_of(entry)).replace(b"\n", b" ").replace(b"\r", b" ")
+            _encode(line_of(entry, with_part=is_backup))
+            .replace(b"\n", b" ")
+            .replace(b"\r", b" ")
             for entry in batch.entries
         ]
         end = CheckpointLine(

@@ -66,7 +66,7 @@ class RecentActivity(Success, frozen=True, kw_only=True):
     """Key counts of the non-empty databases; null unless the token may read all
     keys."""
     counted_s_ago: float | None
-    """Age of the key counts; null until the first count has ended."""
+    """Age of the key counts; null until the node has counted all keys."""
     refused: list[Refusal] = []
     """The Redis commands that were refused since the start, the most frequent first."""
 

@@ -20,7 +20,7 @@ const drawFigure = (id, title, ...children) => html("div", { id, class: "figure"
 const drawNumber = (number, unit, series = null) => html("span", { class: series }, html("b", {}, number), ` ${unit}`);
 
 function drawCount(databases, ago) {
-  if (ago === null) return drawFigure("count", "Stored", note("The node is counting its keys."));
+  if (ago === null) return drawFigure("count", "Stored", note("The node has not counted all keys yet."));
   const [keys, expiring] = ["keys", "expiring"].map((field) => total(databases.map((one) => one[field])));
   return drawFigure("count", "Stored",
     html("p", { class: "numbers" }, drawNumber(rate(keys), keys === 1 ? "key" : "keys"),
@@ -39,7 +39,7 @@ function sizeOf(bytes) {
 function drawRequests(samples) {
   const series = ["reads", "writes", ...(samples.some(({ failed }) => failed) ? ["failed"] : [])];
   return drawFigure("requests", NODES.length ? "Requests/s" : "Requests per second",
-    html("p", { class: "numbers" }, ...series.map((name) => drawNumber(rate(samples.at(-1)?.[name] ?? 0), name, name))),
+    html("p", { class: "numbers" }, ...series.map((name) => drawNumber(samples.length ? rate(samples.at(-1)[name]) : "-", name, name))),
     drawGraph(samples, series, { least: 1, format: rate }));
 }
 
@@ -47,7 +47,7 @@ function drawLag(samples) {
   const now = samples.at(-1)?.lag_s;
   return drawFigure("lag", "Replication lag", ...(samples.length && samples.every(({ lag_s: lag }) => lag === null)
     ? [note("This node has no other replica to send its writes to.")]
-    : [html("p", { class: "numbers" }, drawNumber(now === null ? "-" : delay(now ?? 0), "slowest replica")),
+    : [html("p", { class: "numbers" }, drawNumber(Number.isFinite(now) ? delay(now) : "-", "slowest replica")),
       drawGraph(samples, ["lag_s"], { least: LAG_SCALE_MIN_S, format: delay })]));
 }
 

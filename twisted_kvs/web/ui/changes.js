@@ -71,7 +71,7 @@ function drawChanges() {
   // A link that moves is hard to click.
   const isUsed = $("changes").matches(":hover, :focus-within");
   const order = NODES.length ? "From all nodes, newest first" : "Newest first";
-  say("feed", isUsed ? "Paused while you use this list" : (shown.length ? order : "None yet") +
+  say("feed", isUsed ? "Paused while you use this list" : (shown.length ? order : "None seen yet") +
     (place.match ? `, of keys that match ${place.match}` : place.prefix && `, of keys that begin with ${place.prefix}`));
   if (isUsed) return;
   show($("changes"), ...shown.map(({ key, timestamp, node_id: node, deleted, ...value }) => drawRow({

@@ -6,7 +6,9 @@ const COUNTED_KEY = "visits";
 // Not red or green: these look like a state of the node, and some people see them as one.
 const COLOURS = ["blue", "orange", "purple", "gold", "deeppink"];
 
-const demo = { cut: [], running: [0] }; // as the demo's port says; with --shops also `shops`
+// As the demo's port says; with --shops also `shops`.  Until it has answered, any node is worth asking.
+const demo = { cut: [], running: NODES.length ? NODES.map((_, node) => node) : [0] };
+let isDemoKnown = false; // whether the port has answered
 const heal = { since: null, tookS: null, at: null }; // of the last partition, by performance.now()
 
 // The node whose view is shown: the one that was clicked, while it runs.
@@ -27,8 +29,9 @@ async function followDemo() {
   for (;;) {
     const look = performance.now();
     const now = await fetchInTime("/order").then((answer) => answer.json()).catch(() => null);
-    const hasChanged = isLost !== !now || (now && JSON.stringify(now) !== JSON.stringify(demo));
+    const hasChanged = isLost !== !now || (now && (!isDemoKnown || JSON.stringify(now) !== JSON.stringify(demo)));
     isLost = !now;
+    isDemoKnown ||= !isLost;
     if (hasChanged) {
       if (now) noteOrder(now, lastLook);
       Object.assign(demo, now);

@@ -23,7 +23,7 @@ async function loadKey() {
   if (/^\.\.?$/.test(key)) throw new Refusal(400, "Browsers cannot ask for this key. Use kvs get.");
   // A value can be large.  It is not fetched again if nothing can have changed.
   let state = opened;
-  const isSettled = state?.key === key && state.versions.every(({ heldBy }) => heldBy.length >= (mine?.replicas.length ?? 0));
+  const isSettled = state?.key === key && !state.isStale && state.versions.every(({ heldBy }) => heldBy.length >= (mine?.replicas.length ?? 0));
   const [now] = isSettled ? await fetchStates([key]) : [];
   const isSame = now && (now.etag ?? null) === state.etag && now.expires === valueOf(state)?.expires;
   // An acknowledgement may leave the ETag of a stream as it is.
@@ -41,7 +41,8 @@ async function loadKey() {
 
 async function fetchVersions(key) {
   const path = `/v1/versions/${encodeName(key)}`;
-  const text = await (await ask(`${path}?${queryOf({})}`, { headers: inSession() })).text();
+  const answer = await ask(`${path}?${queryOf({})}`, { headers: inSession() });
+  const text = await answer.text();
   const state = JSON.parse(text);
   const exact = parseExactly(text);
   await Promise.all(state.versions.map(async (version, index) => {
@@ -55,7 +56,7 @@ async function fetchVersions(key) {
     // Other bytes may begin like a HyperLogLog.
     [current.estimate] = await runCommands(key, [["PFCOUNT"]]).catch(() => []);
   }
-  return { key, current, ...state };
+  return { key, current, isStale: isStale(answer), ...state };
 }
 
 // Shows the key that the address names, unless the editor has text that would be lost.
@@ -85,7 +86,7 @@ function drawEntry() {
   $("db").disabled = Boolean(editing);
   $("view").hidden = $("versions").hidden = Boolean(editing) || !opened;
   show($("entry-title"), name === null ? "New key" : html("bdi", {}, name || "(empty)"));
-  const text = opened?.table ? "" : !first ? "There is no value."
+  const text = opened?.table ? "" : !first ? (opened?.isStale ? "This node has no value, but it may lack one." : "There is no value.")
     : first.estimate === undefined ? first.shownAs.text : `A HyperLogLog of about ${count(first.estimate, "element")}`;
   const isLong = text.length > LETTERS_SHOWN;
   const indented = !isLong && first?.shownAs.kind === "text" && indentJson(text);
@@ -93,7 +94,7 @@ function drawEntry() {
   $("value").hidden = Boolean(opened?.table);
   show($("picture"), ...(first?.shownAs.picture ? [html("img", { src: first.shownAs.picture, alt: "The value as a picture" })] : []));
   drawTable();
-  say("about", !first ? "" : (isLong ? `Too long to edit here: these are the first ${
+  say("about", !first ? "" : (opened.isStale ? "Some writes are still missing here. " : "") + (isLong ? `Too long to edit here: these are the first ${
     count(LETTERS_SHOWN, "character")} of ${text.length.toLocaleString("en")}. ` : "") +
     (first.shownAs.kind === "bytes" ? `${first.shownAs.name}. ` : "") +
     (indented ? "Text with JSON, shown indented. " : "") +

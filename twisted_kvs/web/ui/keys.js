@@ -4,6 +4,7 @@ const KEYS_SHOWN = 100;
 const DELIMITERS = "/:"; // HTTP clients usually use the first, Redis clients the second.
 const FOLDER = new RegExp(`[^${DELIMITERS}]*[${DELIMITERS}]`, "g");
 const COLUMNS = ["Key", "Value", "Kind", "Size", "Time to live", "Written"];
+const MAY_LACK = "This node has no such keys, but it may lack some.";
 const STALE_S = 3; // From then on the page mentions it.
 
 async function loadKeys() {
@@ -20,12 +21,13 @@ async function loadKeys() {
   return () => {
     const apart = unreachable();
     say("recent", apart.length ? `Gets no writes from ${listNodes(apart)}`
-      : answer.headers.has("KVS-Stale")
+      : isStale(answer)
       ? "Some writes are still missing here"
       : late === Infinity ? "Not heard from all other nodes yet"
       : late > STALE_S ? `May lack others' writes of the last ${span(late)}`
       : "Up to date");
-    drawKeys({ ...page, next: page.next && { after: page.next }, none: place.after ? "There are no more keys."
+    drawKeys({ ...page, next: page.next && { after: page.next }, none: isStale(answer) ? MAY_LACK
+      : place.after ? "There are no more keys."
       : place.prefix ? "No key begins with this." : "There are no keys yet." });
   };
 }

@@ -36,9 +36,11 @@ async function loadLinks() {
   // Draw again, since `show` leaves a list as it is while it is pressed.
   if (linked.node === viewed() && performance.now() < linked.dueAt) return drawLinks();
   Object.assign(linked, { node: viewed(), dueAt: Infinity });
+  let isUnknown = false;
   await run("links", async () => {
     const { links } = await fetchJson("/kvs/links", { limitMs: SLOW_MS }).catch((error) => {
       if (linked.links.length) throw new Refusal(0, `The links may have changed: ${error.message}`);
+      isUnknown = !(error.status < 500); // Only a refusal would be repeated.
       return linked;
     });
     return () => {
@@ -46,7 +48,7 @@ async function loadLinks() {
       drawLinks();
     };
   });
-  linked.dueAt = performance.now() + (linked.links.length * PER_LINK_MS || (demo.shops ? 0 : NO_LINKS_MS));
+  linked.dueAt = performance.now() + (linked.links.length * PER_LINK_MS || (demo.shops || isUnknown ? 0 : NO_LINKS_MS));
 }
 
 // Returns the links that have all typed words, in the chosen order.  A name that is typed whole comes first.

@@ -94,8 +94,8 @@ async function readStream({ key }, { from = $("find").value.match(/\d{1,19}(-\d{
     [...(to ? ["XREVRANGE", to, "-"] : ["XRANGE", from, "+"]), "COUNT", size]]);
   // The entries are shown even if the groups are too large for one command.
   const [described] = await runCommands(key, [[["XINFO", "GROUPS"]]])
-    .catch((error) => (error.status === 413 ? [[]] : Promise.reject(error)));
-  const groups = described.map((words) => Object.fromEntries(pairsOf(words)));
+    .catch((error) => (error.status === 413 ? [null] : Promise.reject(error)));
+  const groups = described && described.map((words) => Object.fromEntries(pairsOf(words)));
   const rows = (to ? entries.toReversed() : entries).map(([id, words]) =>
     [id, words.map((word, index) => word + (index % 2 ? "\n" : ": ")).join("").slice(0, -1)]);
   const [start, end] = [rows[0]?.[0], rows.at(-1)?.[0]];
@@ -145,7 +145,12 @@ function turnTo(at) {
   run("key", loadKey);
 }
 
+// The groups are null if they are too large for one command.
 function drawConsumerGroups(groups = []) {
+  if (!groups) {
+    $("consumer-groups").hidden = false;
+    return show($("consumer-groups"), html("caption", {}, "The consumer groups are too large to be shown here"));
+  }
   const shown = groups.toSorted((one, other) => other.lag - one.lag).slice(0, ROWS_SHOWN);
   const drawGroup = (group) => html("tr", {},
     html("td", {}, html("bdi", { class: "value" }, previewBytes(group.name, CELL_BYTES) || "(empty)")),

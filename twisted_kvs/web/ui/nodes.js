@@ -4,6 +4,8 @@ const HEALED_SHOWN_MS = 60_000;
 const LATE_S = 1; // Writes need a moment to reach the others.
 const FULL_SOON_S = 86_400; // As for the alert KvsDiskFillsUp.
 
+const NO_ANSWER = "no answer yet"; // A node of the demo runs, but is starting or slow.
+
 const reports = new Map(); // by name: the status of each node that has answered
 let mine = null; // the status of the node whose view is shown
 let known = {}; // version vector: what any node had at the last look
@@ -29,7 +31,7 @@ async function loadNodes() {
     }
     known = joinVectors(found.map((report) => report.version_vector));
     mine = (NODES.length ? reports.get(NODES[viewed()]) : found[0]) ?? found[0] ?? mine;
-    isLost = !NODES.length && !found.length;
+    if (!NODES.length) isLost = !found.length; // In the demo its port decides.
     noteAgreement(found.length === asked.length && found.every(hasAll));
     drawNodes();
     if (found.length) loadLinks();
@@ -45,7 +47,7 @@ async function loadReport(node, key) {
     if (key !== null) {
       const answer = await ask(`/v1/keys?${queryOf({ values: false }, [keyAt(key, node)])}`, { node });
       [report.answer] = await withValues((await answer.json()).keys, node);
-      if (answer.headers.has("KVS-Stale") && !report.answer.etag) report.answer.shown = NO_COPY;
+      if (isStale(answer) && !report.answer.etag) report.answer.shown = NO_COPY;
     }
     return report;
   } catch (error) {
@@ -74,7 +76,7 @@ function describeNode(name) {
     release: (peer ?? mine).release,
   };
   const state = !isUp ? describeAbsence(node, peer)
-    : inDemo ? (!report ? "starting" : demo.cut.length ? "" : describeLag(report.lacks))
+    : inDemo ? (!report ? NO_ANSWER : demo.cut.length ? "" : describeLag(report.lacks))
     : !peer ? (mine.standing === "serving" ? "" : "catching up")
     : peer.lag_s > LATE_S ? describeLag(peer.writes_behind)
     : peer.standing === "serving" || peer.writes_behind !== null ? "" : "catching up";
@@ -98,6 +100,7 @@ function describeCluster(nodes) {
   const up = nodes.filter((node) => node.isUp);
   const down = nodes.filter((node) => !node.isUp);
   const late = nodes.filter((node) => node.isLate);
+  const silent = nodes.filter(({ state }) => state === NO_ANSWER);
   const sides = [true, false].map((isApart) => up.filter((node) => node.isApart === isApart));
   const numbers = (some) => capitalize(listNodes(some.map(({ number }) => number)));
   if (isLost) return ["down", `This page cannot reach ${NODES.length ? "the demo" : "its node"}`];
@@ -115,10 +118,8 @@ function describeCluster(nodes) {
       up.length > 1 ? `the other ${up.length} take` : `node ${up[0].number} alone takes`} writes`];
   }
   if (heal.since) return ["late", "Healed: the nodes exchange their writes"];
-  if (late.length) {
-    return ["late", `${numbers(late)} ${late.length > 1 ? "are" : "is"} ${
-      late.every(({ state }) => state === "starting") ? "starting" : "catching up"}`];
-  }
+  if (silent.length) return ["late", `${numbers(silent)} ${silent.length > 1 ? "have" : "has"} not answered yet`];
+  if (late.length) return ["late", `${numbers(late)} ${late.length > 1 ? "are" : "is"} catching up`];
   if (doDiffer(nodes)) return ["late", "A write is on its way to all nodes"];
   if (nodes.length === 1) return ["fine", "One node alone: it has the only copy"];
   if (heal.tookS && performance.now() < heal.at + HEALED_SHOWN_MS) {
@@ -130,8 +131,9 @@ function describeCluster(nodes) {
 // --- The drawing ---
 
 function drawNodes() {
-  if (!mine) {
-    if (isLost) say("headline", "This page cannot reach its node");
+  if (isLost) say("recent", ""); // It may say that the keys are up to date.
+  if (!mine || (NODES.length && !isDemoKnown)) {
+    if (isLost) say("headline", `This page cannot reach ${NODES.length ? "the demo" : "its node"}`);
     return;
   }
   const nodes = (demo.shops ? NODES : mine.view).map(describeNode);
@@ -196,7 +198,8 @@ function drawSide(nodes, answers) {
 
 function drawNode({ name, number, answer, isUp, isReplica, isPrimary, state, inDemo, release }, answers) {
   const isViewed = name === mine.name;
-  const { name: whole, short = whole, kind, colour } = answer?.shown ?? (answer ? DELETED : { name: "ready" });
+  const { name: whole, short = whole, kind, colour } = answer?.shown ?? (answer?.deleted ? DELETED
+    : answer ? LARGE : { name: state === NO_ANSWER ? "unknown" : "ready" });
   // A bare count would look like the node's number beside it.
   const value = kind === "counter" ? `count ${short}` : short;
   const disc = html("span", {
@@ -212,7 +215,7 @@ function drawNode({ name, number, answer, isUp, isReplica, isPrimary, state, inD
     title: `${name}: see the store as this node does`,
   },
   disc,
-  ...(inDemo ? [html("bdi", { class: "answer" }, isUp ? value : "no answer")] : []),
+  ...(inDemo ? [html("bdi", { class: "answer" }, isUp ? value : isLost ? "unknown" : "no answer")] : []),
   html("span", { class: inDemo ? "quiet" : "address" }, name),
   html("span", { class: "quiet state" },
     demo.shops ? [titleOf(number), state].filter(Boolean).join(": ")

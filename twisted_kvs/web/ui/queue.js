@@ -8,7 +8,7 @@ const JOB_MS = 1500; // Slow enough to cut the network while jobs wait.
 
 // The workers start with the first jobs of this tab, so that a second tab does not take them.
 const queue = { isStarted: false, isPaused: false };
-const workers = [0, 1].map(() => ({ etag: null, length: 0, waiting: [], done: [], trouble: "" }));
+const workers = [0, 1].map(() => ({ etag: null, length: null, waiting: [], done: [], trouble: "" }));
 
 async function addJobs(side) {
   // Jobs from before a reload may still wait, so their numbers are not used again.
@@ -23,7 +23,9 @@ async function addJobs(side) {
 
 // Reads the waiting jobs if they have changed.  Unlike a command, a listing is not in the graph of requests.
 async function lookAtQueue(worker, side) {
-  const { keys: [{ etag }] } = await fetchJson(`/v1/keys?values=false&key=${QUEUE_KEY}`, { node: writers()[side] });
+  const answer = await ask(`/v1/keys?values=false&key=${QUEUE_KEY}`, { node: writers()[side] });
+  const { keys: [{ etag }] } = await answer.json();
+  worker.mayLack = isStale(answer);
   if (etag === worker.etag) return;
   const [length, waiting] = await runCommands(QUEUE_KEY, [["LLEN"], ["LRANGE", 0, JOBS_SHOWN - 1]], atSide(side));
   Object.assign(worker, { etag, length, waiting });
@@ -57,12 +59,12 @@ function drawQueue() {
     html("bdi", { class: isRepeated(job) ? "job twice" : "job" }, previewBytes(job, NAME_LETTERS), isRepeated(job) ? " twice" : "")))];
   $("queue").hidden = NODES.length < 2;
   writers().forEach((node, side) => {
-    const { length, waiting, done, trouble } = workers[side];
+    const { length, waiting, done, trouble, mayLack } = workers[side];
     $(`push-${side}`).disabled = node === undefined;
     if (node !== undefined) say(`push-${side}`, `Add ${JOBS_ADDED} jobs at node ${node}`);
     $(`worker-${side}`).hidden = !queue.isStarted;
     show($(`worker-${side}`), html("h3", {}, node === undefined ? "This worker's node is down" : `Worker at node ${node}`),
-      html("dl", {}, ...drawJobs("waiting", length, waiting), ...drawJobs("done", done.length, done.slice(-JOBS_SHOWN))),
+      html("dl", {}, ...drawJobs(mayLack || length === null ? "or more waiting" : "waiting", length ?? 0, waiting), ...drawJobs("done", done.length, done.slice(-JOBS_SHOWN))),
       html("p", { class: "message" }, trouble));
   });
   say("pause", `${queue.isPaused ? "Resume" : "Pause"} workers`);

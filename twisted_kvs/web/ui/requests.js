@@ -48,6 +48,8 @@ async function ask(path, { node = viewed(), headers = {}, ...rest } = {}) {
   throw new Refusal(response.status, msg ?? `status ${response.status}`, code);
 }
 
+// Whether the node may lack writes.  What is missing from its answer may exist then.
+const isStale = (response) => response.headers.has("KVS-Stale");
 const fetchJson = async (...request) => (await ask(...request)).json();
 // A shop would wait for the writes that a payload of head office names.
 const inSession = (payload = session) => (payload && !demo.shops ? { "KVS-Causal-Payload": payload } : {});
@@ -101,7 +103,8 @@ function explain(part, error) {
   const isRepeated = part in PARTS;
   if (!(error instanceof Refusal)) {
     if (!["TimeoutError", "TypeError"].includes(error.name)) console.error(error);
-    return isRepeated ? "" // The headline says it.
+    // The headline speaks for the nodes.  Any other part would look empty or current.
+    return isRepeated ? (part === "nodes" || isLost ? "" : "No answer yet: this may be incomplete or out of date.")
       : "The node does not answer. Check whether it has done this before you try again.";
   }
   if (error.code === "bad_payload") {

@@ -63,6 +63,7 @@ async function searchFurther(state) {
   const kept = new Set(state.found.map(({ key }) => key));
   for (const { key, entry, shown } of found) if (shown && kept.has(key)) keepValue(entry.etag, shown);
   state.examined += keys.length;
+  state.isStale ||= isStale(answer);
   state.left -= LISTED_MAX;
   state.next = found.length > room ? { after, skip: skip + room } : next && { after: next, skip: 0 };
   state.isDone = !state.next || found.length >= room || state.left <= 0;
@@ -108,13 +109,13 @@ async function loadMatches() {
     matches = keys;
     say("recent", !isDone ? `Searching: ${count(state.examined, "key")} so far`
       : `Searched ${place.order && next ? "the first " : ""}${count(state.examined, "key")}${
-        state.isCheap ? "" : ` at ${timeOf(state.at)}; Enter searches again`}`);
+        state.isCheap ? "" : ` at ${timeOf(state.at)}; Enter searches again`}${state.isStale ? ". Some writes are still missing here" : ""}`);
     const buttons = [
       place.order && next && html("button", { value: "on", onclick: searchOn }, "Search further"),
       place.match && keys.length && html("button", { value: "delete", class: "danger", onclick: deleteShown },
         `Delete ${keys.length > 1 ? `these ${keys.length} keys` : "this key"}`)];
     drawKeys({ keys, prefixes: [], next: isDone && !place.order && next, buttons: isDone ? buttons.filter(Boolean) : [],
-      none: next ? "No match so far." : place.after ? "No more keys match." : "No key matches this." });
+      none: next ? "No match so far." : state.isStale ? MAY_LACK : place.after ? "No more keys match." : "No key matches this." });
     if (!isDone) run("keys", loadKeys);
   };
 }

@@ -35,8 +35,9 @@ function describeShops(nodes) {
   if (down.length) return ["down", `${listed(down)} down`];
   if (demo.cut.length) return ["cut", `${listed(demo.cut)} cut off: the shops keep selling`];
   const { links } = linked;
+  if (!links.length) return ["late", "The links have not been reported yet"];
   if (links.some(({ state }) => state === "held")) return ["down", "A link is held"];
-  return links.length && links.every(({ state }) => state === "live")
+  return links.every(({ state }) => state === "live")
     ? ["fine", "The shops are linked to head office"] : ["late", "The links are catching up"];
 }
 

@@ -83,7 +83,7 @@ function describeValue({ value, base64, content_type, deleted, kind, length }) {
     const size = TABLES[plain] && (length || plain !== kind) &&
       count(length ? Number(length.rawJSON) : Object.keys(value).length, TABLES[plain].noun);
     const short = size || described.name;
-    const isWhole = !length || Number(length.rawJSON) === Object.keys(value ?? []).length;
+    const isWhole = !length || (value !== undefined && Number(length.rawJSON) === Object.keys(value).length);
     return { kind: plain, merges: true, text: json, name: `${plain} ${size ? "of " : ""}${short}`, short,
       preview: size || described.preview,
       bytes: isWhole ? contentBytes(value ?? [], plain === kind ? utf8Bytes : base64Bytes) : undefined,
