@@ -44,6 +44,11 @@ class Browser:
         """Open a page, and wait until it has loaded."""
         self._driver.get(url)
 
+    def run_first(self, script: str) -> None:
+        """Run a script before those of each page that is opened from now on."""
+        command = "Page.addScriptToEvaluateOnNewDocument"
+        self._driver.execute_cdp_cmd(command, {"source": script})
+
     def emulate(self, *, width: int, height: int = 900, is_dark: bool = False) -> None:
         """Set the size of the window, and the theme."""
         size = {"width": width, "height": height}

@@ -121,11 +121,10 @@ class CommandTests(SynchronousTestCase):
         self.assertIn("'k'", self.assert_one_line(self.run_kvs("get", "k")))
 
     def test_get_nothing_stale(self) -> None:
-        """A stale answer without a value does not end with the status "no value"."""
+        """The warning is also printed if a stale answer has no value."""
         self.node.then(404, {"result": "error", "msg": "no such key"}, KVS_Stale="true")
         result = self.run_kvs("get", "k")
-        self.assertEqual(result.exit_code, 5)
-        self.assertIn("there may be one", result.stderr)
+        self.assertEqual(result.exit_code, 1)
         self.assertIn("not the newest", result.stderr)
 
     def test_put(self) -> None:

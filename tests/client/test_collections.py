@@ -30,7 +30,6 @@ class CollectionCase(SynchronousTestCase):
 
     def setUp(self) -> None:
         self.patch(collection_chunks, "ITEMS_MAX", 300)
-        self.patch(collection_chunks, "CHUNK_ITEMS", 100)
         self.patch(list_chunks, "CHUNK_ITEMS", 100)
         self.world = World()
         self.world.start(4)

@@ -10,7 +10,7 @@ from itertools import count
 from tests.pages import PROJECT
 from tests.selection import slow
 from twisted_kvs import client
-from twisted_kvs.client import BadAnswer, NoNodeReached
+from twisted_kvs.client import BadAnswer, NoNodeReached, NoReplicaReached
 from twisted_kvs.client.batch import put
 from twisted_kvs.client.connections.http1 import Response
 from twisted_kvs.client.connections.pool import LATE
@@ -20,6 +20,7 @@ from twisted_kvs.client.protocol.session import (
     CALLS_MAX,
     SKIP_TIMED_OUT_S,
     NoResponse,
+    Pause,
     Send,
 )
 from twisted_kvs.core import errors
@@ -290,13 +291,22 @@ class StaleTests(SessionCase):
         call, _ = self.begin(reading.read(self.session, "k"))
         call.send(NoResponse(LATE))
         call.send(self.missing())
-        self.assertIsNone(self.end(call, NoResponse(LATE)))
+        self.now += 2
+        self.assertRaises(NoReplicaReached, call.send, NoResponse(LATE))
         call, request = self.begin(reading.read(self.session, "k"))
         self.assertIn("Host: 10.0.0.2", request)
         self.assertEqual(self.end(call, self.old(5)).value, 5)
         self.now += SKIP_TIMED_OUT_S + 1
         call, _ = self.begin(reading.read(self.session, "k"))
         self.assertNotIn("Host: 10.0.0.2", self.sent(call.send(self.old(5))))
+
+    def test_a_node_catches_up(self) -> None:
+        """A read asks again if no node can tell whether there is a value."""
+        call, _ = self.begin(reading.read(self.session, "k"))
+        actions = [call.send(self.missing()) for _ in range(3)]
+        self.assertIsInstance(actions[-1], Pause)
+        self.sent(call.send(None))
+        self.assertEqual(self.end(call, found("v1.a")).stale, False)
 
     def test_time_is_over(self) -> None:
         """At its time limit, a read returns the stale answer that it has."""

@@ -182,19 +182,8 @@ class CutOffTests(_WithNodes):
         self.assertEqual(self.successResultOf(counting)[0].keys, 2)
         self.assertIsNone(counter.counted_at)
 
-    def test_commands(self) -> None:
-        """``kvs`` prints what the node has, and its status says that more may exist."""
-        connect = partial(MemoryClient, self.world)
-        for command, status, output in (
-            ("get plain", 0, "1\n"),
-            ("get other", 5, ""),
-            ("get set", 5, '["new"]\n'),
-            ("members set", 5, "new\n"),
-            ("run scard set", 5, "1\n"),
-            ("ls", 5, "plain\nset\n"),
-            ("run sadd set more", 0, "1\n"),
-            ("delete --recursive p", 5, "deleted 1 key\n"),
-        ):
-            given = [*command.split(), "--node", self.world.names[3]]
-            result = CliRunner().invoke(main, given, obj=connect)
-            self.assertEqual((result.exit_code, result.stdout), (status, output), given)
+    def test_kvs_prints_what_the_node_has(self) -> None:
+        given = ["ls", "--node", self.world.names[3]]
+        result = CliRunner().invoke(main, given, obj=partial(MemoryClient, self.world))
+        self.assertEqual(result.stdout, "plain\nset\n")
+        self.assertIn("the node lags", result.stderr)

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-
-import json
 from urllib.parse import quote
 
 from tests.resp.queues import internal_keys, jobs
@@ -39,11 +37,10 @@ class LongListTests(KindCase):
                 self.assertEqual(refused.status, 413)
                 self.assertEqual(refused.headers["kvs-length"], "1200")
                 self.assertIn(b"KVS.ELEMENTS KEY list 0", refused.body)
-            feed = self.http(at, "GET", "/v1/watch?follow=false").body
             for state in (
                 self.get("/v1/keys", at)["keys"][0],
                 self.get("/v1/versions/q", at)["versions"][0],
-                json.loads(feed.splitlines()[1]),
+                self.exported(at, "all=false")["q"],
             ):
                 self.assertEqual((state["length"], "value" in state), (1200, False))
 

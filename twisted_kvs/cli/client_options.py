@@ -154,14 +154,6 @@ def one_line_errors(
 STALE = "kvs: perhaps not the newest: the node lags"
 
 
-def check_whole(client: Client, doubt: str = "this may be only a part") -> None:
-    """End with status 5 if an answer was stale, so that it may lack keys or items."""
-    if client.stale:
-        raise Incomplete(
-            f"{doubt}: {client.node} may lack data, and reaches no replica that has it"
-        )
-
-
 db_option = click.option(
     "--db",
     type=click.IntRange(0, DATABASES - 1),
@@ -253,13 +245,12 @@ def with_client(command: Callable[..., None]) -> Callable[..., None]:
                 ca=ca,
                 payload=old_payload,
                 parse_number=parse_number,
-                raise_unknown=False,  # Print what a node has; see ``check_whole``.
+                raise_unknown=False,  # Commands print what a node has, and say so.
                 db=db,
             ) as client:
                 try:
                     command(client, **parameters)
                 except NoValue as error:
-                    check_whole(client, f"{error.message}, but there may be one")
                     if nodes != NODES_DEFAULT:
                         raise
                     # Name the node, since the default may be the wrong cluster.

@@ -11,7 +11,6 @@ import click
 from twisted_kvs.cli.client_options import (
     BadInput,
     NoValue,
-    check_whole,
     db_option,
     flag,
     with_client,
@@ -79,7 +78,6 @@ def members(
         if not names:
             raise NoValue(f"no value for {key!r}")
         _show(names, as_json=as_json)
-        check_whole(client)
         return
     changes = {"removed": ("SREM", remove), "added": ("SADD", add)}
     given = {verb: change for verb, change in changes.items() if change[1]}
@@ -137,15 +135,6 @@ def run(client: Client, command: Sequence[str], as_json: bool) -> None:
     if result is None and not as_json:
         raise NoValue("no value")
     _show(result, as_json=as_json)
-    if client.stale and not _writes(command[0]):
-        check_whole(client)
-
-
-def _writes(name: str) -> bool:
-    from twisted_kvs.commands.table import KEY_COMMANDS  # It is slow to import.
-
-    entry = KEY_COMMANDS.get(os.fsencode(name).upper())
-    return entry is not None and entry.writes
 
 
 def _show(result: Value, *, as_json: bool) -> None:

@@ -10,7 +10,6 @@ import click
 from twisted_kvs.cli.client_options import (
     BadInput,
     NoValue,
-    check_whole,
     db_option,
     flag,
     with_client,
@@ -70,8 +69,6 @@ def get(client: Client, key: str, raw: bool, as_json: bool) -> None:
     elif not isinstance(value, str | bytes):
         value = to_json(value)
     echo(value, nl=as_json or not (raw or is_bytes))
-    if found.kind:
-        check_whole(client)
 
 
 @click.command(cls=ValueCommand)
@@ -151,7 +148,6 @@ def delete(client: Client, key: str, recursive: bool, as_json: bool) -> None:
             raise NoValue(f"no key begins with {key!r}")
         message = f"deleted {count} keys" if count > 1 else "deleted 1 key"
         echo(json.dumps({"deleted": count}) if as_json else message)
-        check_whole(client, "there may be more keys")
         return
     written = _delete_one(client, key)
     if written is None:
@@ -233,4 +229,3 @@ def ls(
         marks = {decode_key(s): f" ({s['kind']})" for s in page["keys"] if "kind" in s}
         for name in decode_names(page):
             echo(escape(client, name) + marks.get(name, ""))
-    check_whole(client, "there may be more keys")

@@ -5,17 +5,19 @@ from __future__ import annotations
 import os
 import select
 import sys
+from collections.abc import Iterator
 from typing import IO
 
 import click
 import msgspec
 
 from twisted_kvs.cli.client_options import db_option, flag, with_client
-from twisted_kvs.cli.exact_json import parse_number, to_json
+from twisted_kvs.cli.exact_json import to_json
 from twisted_kvs.cli.names import escape, name_fields
 from twisted_kvs.cli.terminal import echo, warn
-from twisted_kvs.client import Client, Omitted, backup
-from twisted_kvs.client.results import decode_found, decode_json, decode_key
+from twisted_kvs.client import Changes, Client, Omitted, backup
+from twisted_kvs.client.copying import watch_lengths
+from twisted_kvs.client.results import decode_key
 
 from .keys import key_fields
 
@@ -52,15 +54,14 @@ def watch(
     prints lines as GET /v1/watch does, with checkpoints.
     """
     expects_reset = since is None
-    to_text = _as_is if everything else _reformat if as_json else _describe
+    if as_json or everything:
+        batches = _as_json(client, prefix, since, everything=everything)
+    else:
+        feed = watch_lengths(client, prefix, since)
+        batches = ((one.reset, list(_as_text(client, one))) for one in feed)
     try:
-        for piece in backup.follow(
-            client, prefix, since=since, everything=everything, warn=warn
-        ):
-            lines = [
-                *filter(None, (to_text(client, x) for x in piece.split(b"\n")[:-1]))
-            ]
-            if piece.startswith(backup.RESET) and not expects_reset:
+        for is_reset, lines in batches:
+            if is_reset and not expects_reset:
                 echo(RESET_WARNING, err=True)
             expects_reset = False
             if lines:
@@ -86,27 +87,32 @@ def is_abandoned(output: IO[str]) -> bool:
     return bool(ready.poll(0))
 
 
-def _describe(client: Client, line: bytes) -> str:
-    """Return a key's line as text, without reading a large value; else nothing."""
-    fields = decode_json(line, parse_number=parse_number)
-    if fields["type"] != "key":
-        return ""
-    key, found = decode_key(fields), decode_found(fields)
-    name = escape(client, key)
-    if found is None:
-        return f"{name} deleted"
-    if isinstance(found.value, Omitted):
-        return f"{name} = {found.kind} of length {found.value.length}"
-    if found.kind:
-        fields = key_fields(client, key, found)
-        return f"{name} = {fields['kind']} {to_json(fields['value'])}"
-    if isinstance(found.value, bytes):
-        return f"{name} = {len(found.value)} bytes"
-    return f"{name} = {to_json(found.value)}"
+def _as_text(client: Client, changes: Changes) -> Iterator[str]:
+    for key, found in changes.keys.items():
+        name = escape(client, key)
+        if found is None:
+            yield f"{name} deleted"
+        elif isinstance(found.value, Omitted):
+            yield f"{name} = {found.kind} of length {found.length}"
+        elif found.kind:
+            fields = key_fields(client, key, found)
+            yield f"{name} = {fields['kind']} {to_json(fields['value'])}"
+        elif isinstance(found.value, bytes):
+            yield f"{name} = {len(found.value)} bytes"
+        else:
+            yield f"{name} = {to_json(found.value)}"
 
 
-def _as_is(_: Client, line: bytes) -> str:
-    return line.decode()
+def _as_json(
+    client: Client, prefix: str, since: str | None, *, everything: bool
+) -> Iterator[tuple[bool, list[str]]]:
+    """Yield batches of lines, each with whether it begins with a reset."""
+    for piece in backup.follow(
+        client, prefix, since=since, everything=everything, warn=warn
+    ):
+        lines = piece.split(b"\n")[:-1]
+        texts = [x.decode() if everything else _reformat(client, x) for x in lines]
+        yield piece.startswith(backup.RESET), texts
 
 
 def _reformat(client: Client, line: bytes) -> str:

@@ -95,6 +95,7 @@ class ChangeFeed:
         *,
         since: str | None,
         values: bool,
+        whole: bool = True,
         read: Callable[[dict[str, Value], bytes], Any] | None = None,
         extra_query: Mapping[str, str] | None = None,
     ) -> None:
@@ -103,6 +104,7 @@ class ChangeFeed:
 
         :param since: a checkpoint, or ``now``; None: begin with all keys.
         :param values: whether values are transferred, too.
+        :param whole: False: large values are not read, and stay ``Omitted``.
         :param read: returns what ``Changes.keys`` has for a key, from the fields of its
             line and the line itself.
         :param extra_query: query parameters that only a backup needs.  If there are
@@ -115,7 +117,7 @@ class ChangeFeed:
         self._session = session
         self._prefix = session.prefix(prefix)
         self._since = optional_text("since", since)
-        self._values = values
+        self._values, self._whole = values, whole
         self._extra_query = extra_query or {}
         self._has_checkpoint = False
         """Whether the feed has ever had a complete batch.  From then on, failed
@@ -185,7 +187,7 @@ class ChangeFeed:
         self._session.learn(payload, instead_of=(self._payload,), stale=changes.stale)
         self._payload = payload
         keys, is_ahead = dict(changes.keys), False
-        for key, etag in _omitted(changes).items():
+        for key, etag in self._omitted(changes).items():
             keys[key] = whole = yield from read_whole(self._session, key)
             is_ahead |= whole is None or whole.etag != etag
         self._ready_batches.popleft()
@@ -275,16 +277,15 @@ class ChangeFeed:
         changes = Changes(keys, self._reset, fields["live"], self._since, stale)
         self._ready_batches.append((changes, fields.get("causal_payload", "")))
         self._keys, self._reset = {}, False
-        self._has_checkpoint |= not _omitted(changes)
+        self._has_checkpoint |= not self._omitted(changes)
 
-
-def _omitted(changes: Changes) -> dict[str, str]:
-    """Return the keys of a batch that lack their large values, with their ETags."""
-    return {
-        key: found.etag
-        for key, found in changes.keys.items()
-        if isinstance(found, Found) and isinstance(found.value, Omitted)
-    }
+    def _omitted(self, changes: Changes) -> dict[str, str]:
+        """Return the keys of a batch whose values must be read, with their ETags."""
+        return {
+            key: found.etag
+            for key, found in (changes.keys.items() if self._whole else ())
+            if isinstance(found, Found) and isinstance(found.value, Omitted)
+        }
 
 
 def pause_s(rounds: int) -> float:

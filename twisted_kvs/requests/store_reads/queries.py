@@ -316,7 +316,7 @@ class LocalQueries:
         parts = replace(self._parts, holds=None, reads=None)
         return _plain_context(parts, self._durable, 0)
 
-    def _with_items(self, shown: Version, *, begins: bool = False) -> bytes | None:
+    def _with_items(self, shown: Version) -> bytes | None:
         """
         Return a version's value.  For a paged collection, return its packed items
         instead of the stored head.  Return None if it has no items.
@@ -324,7 +324,7 @@ class LocalQueries:
         if not is_paged(shown.value):
             return self._unexpired(shown)
         keyspace = Keyspace(self._durable_context(), {}, None)
-        chunk = read_chunk(keyspace, shown.key, begins=begins)
+        chunk = read_chunk(keyspace, shown.key)
         return chunk and chunk.pack()
 
     def _unexpired(self, version: Version) -> bytes | None:
@@ -345,7 +345,7 @@ class LocalQueries:
         if head is None or not (has_rows(head.value) or has_field_ttls(head.value)):
             return read
         if not is_sequence(head.value):
-            value = self._with_items(head, begins=True)
+            value = self._with_items(head)
             siblings = self._replica.antichains.durable(head.key)
             lacks_rows = self._lacks_pages([siblings])
         else:
