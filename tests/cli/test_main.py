@@ -244,7 +244,7 @@ class CommandTests(SynchronousTestCase):
 
     def test_errors_are_one_line(self) -> None:
         """Errors have the node's message, on one line."""
-        self.node.then(413, {"result": "error", "msg": "key of over\n200 letters"})
+        self.node.then(400, {"result": "error", "msg": "key of over\n200 letters"})
         line = self.assert_one_line(self.run_kvs("get", "k"))
         self.assertIn("key of over 200 letters", line)
         self.assert_one_line(self.run_kvs("get", ""))
