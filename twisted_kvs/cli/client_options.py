@@ -120,6 +120,7 @@ class Connect(Protocol):
         ca: str | None,
         payload: str,
         parse_number: Callable[[str], float],
+        raise_unknown: bool,
         db: int | None,
     ) -> Client:
         """Return a client for ``nodes`` that continues the session of ``payload``."""
@@ -250,6 +251,7 @@ def with_client(command: Callable[..., None]) -> Callable[..., None]:
                 ca=ca,
                 payload=old_payload,
                 parse_number=parse_number,
+                raise_unknown=False,  # Commands print what a node has, and say so.
                 db=db,
             ) as client:
                 try:

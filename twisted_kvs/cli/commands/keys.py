@@ -44,9 +44,6 @@ def key_fields(client: Client, key: str, found: Found) -> dict[str, Value]:
     fields |= encode_field_expires(found.field_expires)
     if found.length is not None:
         fields["length"] = found.length
-        if found.value is None:
-            empty: Value = {} if found.kind in {"hash", "zset"} else []
-            return fields | encode_value(empty, found.kind)
     return fields | encode_value(found.value, found.kind)
 
 

@@ -15,7 +15,8 @@ from twisted_kvs.cli.client_options import Incomplete, db_option, flag, with_cli
 from twisted_kvs.cli.exact_json import to_json
 from twisted_kvs.cli.names import escape, name_fields
 from twisted_kvs.cli.terminal import echo, warn
-from twisted_kvs.client import Changes, Client, backup
+from twisted_kvs.client import Changes, Client, Omitted, backup
+from twisted_kvs.client.copying import watch_lengths
 from twisted_kvs.client.results import decode_key
 
 from .keys import key_fields
@@ -60,7 +61,7 @@ def watch(
     if as_json or everything:
         batches = _as_json(client, prefix, since, warn_of_flaw, everything=everything)
     else:
-        feed = client.watch(prefix, since=since)
+        feed = watch_lengths(client, prefix, since)
         batches = ((one.reset, list(_as_text(client, one))) for one in feed)
     try:
         for is_reset, lines in batches:
@@ -98,7 +99,7 @@ def _as_text(client: Client, changes: Changes) -> Iterator[str]:
         name = escape(client, key)
         if found is None:
             yield f"{name} deleted"
-        elif found.length and found.value is None:
+        elif isinstance(found.value, Omitted):
             yield f"{name} = {found.kind} of length {found.length}"
         elif found.kind:
             fields = key_fields(client, key, found)
