@@ -39,6 +39,17 @@ class HttpTests(SynchronousTestCase):
         """That may be the node which makes the second try."""
         self.replace_first_try(range(4, 16))
 
+    def test_a_retry_at_a_node_that_has_met_no_peer_is_marked(self) -> None:
+        """The node has the record of another node's write from its disk."""
+        simulation = play(
+            "batch node=n0; put_padded node=n4 seconds=1 size=400; "
+            "split_all node=n3 groups=2 gap_ms=400; repeat node=n3",
+            nodes=2,
+            k=2,
+            seed=96,
+        )
+        self.assertEqual(simulation.events["write stale"], 1)
+
     def test_clocks_that_are_wrong_by_hours(self) -> None:
         for node, seconds in (0, -HOUR_S), (1, -HOUR_S), (2, -HOUR_S), (3, HOUR_S):
             skew = f"skew node=n{node} seconds={seconds}; "
@@ -121,12 +132,19 @@ class RedisTests(SecondTryCase):
         self.lines[self.other].ask(*new.split())
         self.cluster.resume(self.process(PROXY))
         self.cluster.advance(3)
-        self.assertIn(self.lines[PROXY].received(), (["OK"], [2]))
+        self.assertIn(self.lines[PROXY].received(), (["OK"], [1], [2]))
         self.heal()
 
     def test_a_write_of_the_new_primary_is_not_lost(self) -> None:
         self.overtake("SET k first", old="SET k second", new="SET k third")
         self.assertEqual(self.everywhere("GET", "k"), [b"third"] * 4)
+
+    def test_a_delete_removes_old_members_after_such_a_write(self) -> None:
+        self.lines[PROXY].ask("SADD", "k", "old")
+        self.cluster.advance(1)
+        self.patch(self, "heal", lambda: None)
+        self.overtake("DEL k", old="GET j", new="SADD k new")
+        self.assertEqual(self.lines[PROXY].ask("SISMEMBER", "k", "old"), 0)
 
     def test_a_second_try_that_builds_on_such_a_write(self) -> None:
         self.overtake("APPEND k a", old="GET k", new="APPEND k b")

@@ -21,8 +21,9 @@ node has ``second``, it usually has the first try, too, and knows the id.  But i
 have ``second`` without its past, or may have lost the ids in a restart.  The second try
 then spares such a version: both stay as siblings, and the timestamps decide.
 
-A new primary also spares what it has written since the first try.  If a second try with
-its early timestamp replaced such a write, any older one of the old primary would win.
+A new primary also spares the plain values that it has written since the first try.  If
+a second try with its early timestamp replaced one, any older one of the old primary
+would win.
 
 ``RoutingPolicy`` calls ``with_id`` before the first try, and ``mark`` after each one
 without an answer.  ``Forwarder`` calls ``replaced``, and ``BatchWriter`` ``dating``.
@@ -53,6 +54,7 @@ from twisted_kvs.core.replica.records.executed import (
 )
 from twisted_kvs.core.replica.records.writers import Writers
 from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.values import merges
 from twisted_kvs.core.versions import Version
 from twisted_kvs.runtime.environment import Runtime
 
@@ -195,9 +197,10 @@ class SecondTries:
         ]
 
     def _is_later(self, version: Version, request: KeyRequest) -> bool:
-        """Whether this node has made a version after the first try was sent."""
+        """Whether this node has made a plain version after the first try was sent."""
         runtime, sent_at = self._runtime, request.unanswered_at
-        if sent_at is None or version.origin != runtime.me:
+        # A CRDT still has the older items, which a DEL or SET must remove.
+        if sent_at is None or version.origin != runtime.me or merges(version.value):
             return False
         return version.ts > runtime.wall_clock.earliest_us((), sent_at)
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from twisted_kvs.core.crdt.cells import STAMP_BYTES, TAG_BYTES, make_tag
+from twisted_kvs.core.crdt.cells import LAGGING, PLAIN, STAMP_BYTES, TAG_BYTES, make_tag
 from twisted_kvs.core.crdt.contents import ONLY, ValueKind, kind_of
 from twisted_kvs.core.crdt.hyperloglog import is_hyperloglog
 from twisted_kvs.core.crdt.state import State
@@ -45,7 +45,7 @@ def lost_versions(siblings: Antichain, won: Version) -> Iterator[Loss]:
             rival, lost_to = won, "type"
         elif last in writes and not merges(write.value) and write.value != last.value:
             rival, lost_to = last, "write" if last.value else "delete"
-        elif write is last and write.value and _has_replaced(won, write.value):
+        elif (text := _text_of(write, last)) and _has_replaced(won, text):
             rival, lost_to = won, "delete" if won.is_over(0) else "write"
         else:
             continue
@@ -57,6 +57,22 @@ def lost_versions(siblings: Antichain, won: Version) -> Iterator[Loss]:
             yield Loss(
                 write.ts, write.key, what, "", lost_to, write.origin, rival.origin
             )
+
+
+def _text_of(write: Version, last: Version | None) -> bytes | None:
+    """
+    Return the string that a version has set, if a merge treats it as a plain value:
+    the version is the ``last`` plain one, or a SET of a CRDT.
+    """
+    if not merges(write.value):
+        return write.value if write is last else None
+    if not kind_of(write.value or b"").is_string:
+        return None
+    entry, *_ = State.of(write.value).cell(ONLY).entries or [b""]
+    # An older entry is from an earlier version, which the rival may have replaced.
+    is_own = int.from_bytes(entry[:STAMP_BYTES]) >= write.ts
+    is_plain = entry[STAMP_BYTES:TAG_BYTES] in {PLAIN, LAGGING}
+    return entry[TAG_BYTES:] if is_own and is_plain else None
 
 
 def _has_replaced(won: Version, plain: bytes) -> bool:

@@ -150,8 +150,9 @@ class UnwrittenAnswers:
         Whether a caught-up replica has executed a request or has its writes, so that
         the answer to a retry needs no stale mark.
         """
-        if actor_name(executed.first[0]) != self._runtime.me:
-            return True
+        if (name := actor_name(executed.first[0])) != self._runtime.me:
+            # After a restart the record comes from the disk, and proves no contact.
+            return self._replica_set.of(name).release is not None
         holders = self._replica_set.holders(executed.first)
         return any(name in holders for name in self._replica_set.serving_peers())
 
