@@ -69,6 +69,7 @@ class RemovedNodeTests(MergingCase):
         self.ask(0, "DEL k")
         self.cluster.advance(15)
         self.assertEqual(self.node(0).members.unaware(), [])
+        self.assertEqual(self.node(0).replication.compactor.stable, {})
         self.injector.partition(0b100)
         self.injector.restore(2)
         self.cluster.advance(4)

@@ -140,7 +140,8 @@ MUTATIONS = (
         "self.primary_order.go_last()\n        self.primary_order.reconsider()\n"
         "        self.members.follow_view()",
         "self.members.follow_view()",
-        "tests.protocol.test_sick_disks.FailingTests.test_no_read_misses_the_write",
+        "tests.protocol.test_sick_disks.FailingTests."
+        "test_the_primary_steps_down_with_its_rollback",
     ),
     Mutation(
         "R38",
