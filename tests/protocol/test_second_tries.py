@@ -11,6 +11,7 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.requests import Operation, Write
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.requests.second_tries import SecondTries
 from twisted_kvs.web.answers import Answers
 
 HOUR_S = 3600
@@ -119,6 +120,10 @@ class RedisTests(SecondTryCase):
         return reply
 
     def overtake(self, command: str, *, old: str, new: str) -> None:
+        self.assertIn(self.overtaken(command, old=old, new=new), (["OK"], [2]))
+        self.heal()
+
+    def overtaken(self, command: str, *, old: str, new: str) -> list[object]:
         """Let the new primary run a command before the proxy's second try."""
         injector = self.simulation.injector
         self.mute(self.first)
@@ -132,8 +137,7 @@ class RedisTests(SecondTryCase):
         self.lines[self.other].ask(*new.split())
         self.cluster.resume(self.process(PROXY))
         self.cluster.advance(3)
-        self.assertIn(self.lines[PROXY].received(), (["OK"], [1], [2]))
-        self.heal()
+        return [*self.lines[PROXY].received()]
 
     def test_a_write_of_the_new_primary_is_not_lost(self) -> None:
         self.overtake("SET k first", old="SET k second", new="SET k third")
@@ -142,9 +146,17 @@ class RedisTests(SecondTryCase):
     def test_a_delete_removes_old_members_after_such_a_write(self) -> None:
         self.lines[PROXY].ask("SADD", "k", "old")
         self.cluster.advance(1)
-        self.patch(self, "heal", lambda: None)
-        self.overtake("DEL k", old="GET j", new="SADD k new")
+        self.assertEqual(self.overtaken("DEL k", old="GET j", new="SADD k new"), [1])
         self.assertEqual(self.lines[PROXY].ask("SISMEMBER", "k", "old"), 0)
+
+    def test_a_delete_that_cannot_tell_which_members_are_newer(self) -> None:
+        """It must not report success, and leave the old ones."""
+        self.lines[PROXY].ask("SADD", "k", "old")
+        self.cluster.advance(1)
+        self.patch(SecondTries, "remembers", lambda *_: False)
+        self.patch(Replica, "compactable", False)
+        [reply] = self.overtaken("DEL k", old="GET j", new="SADD k new")
+        self.assertIn("UNKNOWN", str(reply))
 
     def test_a_second_try_that_builds_on_such_a_write(self) -> None:
         self.overtake("APPEND k a", old="GET k", new="APPEND k b")

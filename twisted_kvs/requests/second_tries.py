@@ -145,18 +145,21 @@ class SecondTries:
 
     def is_too_late(self, request: KeyRequest) -> bool:
         """
-        Return whether a second try would have to spare a version that it cannot: every
-        write comes after the floor.
+        Return whether a second try would have to spare a version that it cannot.  Every
+        write comes after the floor.  And a spared CRDT would keep its older items.
         """
         replica, repeat = self._replica, request.options.attempt.repeat
-        if repeat is None or self.remembers(self._first_sent_at(request)):
+        if repeat is None:
             return False
-        return any(
+        versions = [v for key in request.keys for v in replica.antichains.outline(key)]
+        spared = () if request.conditional else self._spared(request, request.keys)
+        if any(merges(one.value) and one.dot in spared for one in versions):
+            return True
+        return not self.remembers(self._first_sent_at(request)) and any(
             version.ts > repeat.first_us
             and covers(replica.applied_floor, version.dot)
             and not covers(request.payload.vector, version.dot)
-            for key in request.keys
-            for version in replica.antichains.outline(key)
+            for version in versions
         )
 
     def replaced(self, request: KeyRequest) -> VersionVector:

@@ -68,7 +68,7 @@ MUTATIONS = (
     Mutation(
         "R22",
         "a second try replaces a later version below the floor",
-        "if repeat is None or self.remembers(self._first_sent_at(request)):",
+        "return not self.remembers(self._first_sent_at(request)) and any(",
         "if True:",
         _TESTS + "RedisTests.test_ids_that_were_lost_and_a_past_that_was_forgotten",
     ),

@@ -20,6 +20,7 @@ from twisted_kvs.core.errors import (
     StorageFull,
     Unanswered,
 )
+from twisted_kvs.requests.second_tries import TRANSIT_S
 from twisted_kvs.simulation.excuses.events import STALL_S, Cause, Timeline, Verdicts
 from twisted_kvs.simulation.excuses.promises import (
     DISK_RETRY_S,
@@ -178,6 +179,9 @@ class RefusalChecks:
             # A write that is in the log outlasts its failed commit.
             unknown = slow or paused or find((Cause.FULL_PENDING,), since=sent)
         is_hurried = Requires.IN_A_SECOND in needs
+        if Requires.DISK in needs and not is_hurried:
+            # A restart forgets whether the first try has run, and been overwritten.
+            unknown = unknown or find((Cause.KILL,), since=sent - TRANSIT_S)
         if Requires.ANSWER in needs:
             no_answer = NO_ANSWER if is_hurried else _NO_LATE_ANSWER
             unknown = unknown or find(no_answer, since=sent - SILENT_S)
