@@ -254,6 +254,24 @@ class ExistingKeysTests(CommandsCase):
         self.kvs(at, "import", "--keep", monday, tuesday)
         self.assertEqual(self.kvs(at, "get", put("a")["key"]).stdout, "xx\n")
 
+    def test_keep_follows_a_pipe(self) -> None:
+        """Later lines change the keys that the same import has written."""
+        self.patch(resumed_loads, "LOAD_BYTES", 1)
+        monday = saved(0, [put("a", 1), put("b", 1), put("old", 1)])
+        tuesday = saved(1, [put("c", 1), put("a", 2), delete("b"), put("old", 2)])
+        changes = tuesday.partition(b"\n")[2]
+        for pieces in (
+            [monday, b"", tuesday],
+            [monday + changes],
+            [monday.partition(b"\n")[2], changes],
+        ):
+            at = self.filled([put("old", 3)], groups=2)
+            self.patch(command, "arriving", lambda _, given=pieces: iter(given))
+            self.kvs(at, "import", "--keep", "-")
+            sizes = [len(json.loads(one)["value"]) for one in self.content(at)]
+            self.assertEqual(sizes, [2, 1, 3])
+            self.patch(command, "arriving", lambda file: iter([file.read()]))
+
     def test_keep_names_a_list_without_its_end(self) -> None:
         """The list stays as it is, since a worker may have shortened it."""
         path = self.file("backup", saved(0, [JOBS, JOBS | {"offset": 2}]))

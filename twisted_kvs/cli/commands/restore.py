@@ -203,7 +203,12 @@ class _Import:
         status, warn = self._target(), self._progress.warn
         if status.may_have_cap or self._only_new:
             self._restore = CappedRestore(
-                self._client, status, self.load, only_new=self._only_new, warn=warn
+                self._client,
+                status,
+                self.load,
+                self.load_log,
+                only_new=self._only_new,
+                warn=warn,
             )
         return self._restore
 
@@ -211,14 +216,25 @@ class _Import:
         self._status = self._status or TargetStatus(self._client)
         return self._status
 
-    def load(self, pieces: Iterable[bytes]) -> Loaded:
-        """Write chunks of lines."""
+    def load_log(self, pieces: Iterable[bytes]) -> Loaded:
+        """
+        Write chunks of lines that may change a key several times.
+
+        With ``--keep`` that takes a single load.  A second one, or a second try, would
+        take the writes of the first for those of a client, and keep them.
+        """
+        return self.load(pieces, is_single=self._only_new)
+
+    def load(self, pieces: Iterable[bytes], *, is_single: bool = False) -> Loaded:
+        """Write chunks of lines; unless ``is_single``, in loads that may be resent."""
         warn = self._progress.warn
         with closing(self._progress):
             pieces = self._progress.counted(pieces, self._lines)
             if self._noted:
                 pieces = self._noted.noting_beginnings(pieces)
             self._target()  # Note the evictions so far.
+            if is_single:
+                return self._send(pieces)
             return load_with_retries(
                 self._send, pieces, only_new=self._only_new, warn=warn
             )
@@ -364,7 +380,7 @@ def _restore_input(job: _Import, preview: bytes, pieces: Iterable[bytes]) -> Loa
         raise BadRequest("standard input is empty; has the command before it failed?")
     with job.check.pipe(preview, pieces) as pieces, _naming_lines(preview=preview):
         if not begins_backup(preview):
-            return job.load(pieces)
+            return job.load_log(pieces)
         backups = BackupChain()
         loaded = job.restore_pipe(backups.until_gap(pieces))
     if backups.gap or not backups.is_complete:

@@ -54,6 +54,9 @@ class CappedRestore:
     client: Client
     status: TargetStatus
     load: Load
+    """Writes lines that have one value for each key."""
+    load_log: Load
+    """Writes lines that may change a key several times."""
     _: KW_ONLY
     only_new: bool
     """Whether ``load`` skips keys that have a value."""
@@ -95,7 +98,7 @@ class CappedRestore:
                 return loaded
         except DISK_ERRORS as error:
             self._warn_of_disk(error)
-            return self.load(read())
+            return self.load_log(read())
 
     def pipe(self, pieces: Iterable[bytes]) -> Loaded:
         """Restore the backups at the start of a pipe, and then lines as they arrive."""
@@ -108,6 +111,8 @@ class CappedRestore:
                 prefix = pipe.save_backups(spool)
                 if spool.error:
                     self._warn_of_disk(spool.error)
+                # With --keep, later lines must be in the load whose keys they change.
+                if spool.error or (self.only_new and not pipe.has_ended):
                     return self._stream(total, chain(spool.read(), pipe.remaining()))
                 restore = partial(self.backups, spool.read, prefix, is_full=is_full)
                 total = add_load(total, restore)
@@ -119,7 +124,7 @@ class CappedRestore:
             # Begin with a skipped line, or the load would accept a reset as line 1.
             total = Loaded(total.lines - 1, total.written, total.skipped - 1)
             remaining = chain([SKIPPED], remaining)
-        return add_load(total, partial(self.load, remaining))
+        return add_load(total, partial(self.load_log, remaining))
 
     def _load_phases(
         self, index: BackupIndex, read: Callable[[], Iterable[bytes]]
@@ -152,8 +157,6 @@ class CappedRestore:
 
     def _warn_of_disk(self, error: Exception) -> None:
         self.is_verified = False
-        if self.only_new:
-            self.flaws.append("--keep may have kept an older value of the backups")
         self.warn(
             f"cannot write to TMPDIR ({error}); all lines are written in their order, "
             "which needs more room if the cluster has a cap"

@@ -24,6 +24,12 @@ class Pipe:
     def __init__(self, pieces: Iterable[bytes]) -> None:
         self._pieces, self._splitter = iter(pieces), LineSplitter()
         self._lines = deque[bytes]()
+        self._is_closed = False
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether it is known that no line follows."""
+        return self._is_closed and not self._lines
 
     def peek(self, *, should_wait: bool) -> bytes:
         """
@@ -35,6 +41,7 @@ class Pipe:
             if piece is None or self._splitter.partial_bytes > 2 * LINE_BYTES_MAX:
                 self._lines.extend(self._splitter.end())
                 self._pieces, self._splitter = iter(()), LineSplitter()
+                self._is_closed = True
                 break
             if piece:
                 self._lines.extend(self._splitter.feed(piece))
