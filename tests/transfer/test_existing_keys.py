@@ -152,7 +152,7 @@ class ExistingKeysTests(CommandsCase):
         monday = self.file("monday", gzip.compress(texts[0]))
         tuesday, wednesday = self.file("tue", texts[1]), self.file("wed", texts[2])
         at = self.machine(2)
-        self.assertIn("lacks 2 keys", self.assert_refused(at, tuesday))
+        self.assertIn("lacks 2 writes", self.assert_refused(at, tuesday))
         self.kvs(at, "import", monday)
         self.assert_refused(at, wednesday)
         for path in tuesday, tuesday, wednesday:
@@ -161,6 +161,16 @@ class ExistingKeysTests(CommandsCase):
         self.assert_refused(at, monday)
         self.kvs(at, "put", put("c")["key"], "an order of today")
         self.assert_refused(at, wednesday)
+
+    def test_skipped_deletes(self) -> None:
+        """A backup that was not imported is noticed also if it only deletes."""
+        days = [[put("a", 1), put("b", 1)], [delete("b")], [put("c", 1)]]
+        paths = [self.file(str(day), saved(day, x)) for day, x in enumerate(days)]
+        at = self.machine(1)
+        self.kvs(at, "import", paths[0])
+        self.assertIn("name them, too", self.assert_refused(at, paths[2]))
+        self.kvs(at, "import", *paths[1:])
+        self.assertEqual(len(self.content(at)), 2)
 
     def test_changes_alone(self) -> None:
         """Without the earlier backups, an import cannot end with 0 by mistake."""

@@ -103,7 +103,7 @@ class ExistingKeys:
         if given.has_only_changes and missing:
             raise BadRequest(
                 "nothing was written: the backup has only changes, and the cluster "
-                f"lacks {missing} keys of the backups before it; name them, too"
+                f"lacks {missing} writes of the backups before it; name them, too"
             )
         return 0 if given.has_only_changes else found
 

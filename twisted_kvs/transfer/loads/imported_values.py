@@ -234,11 +234,11 @@ class ImportedValues:
     def count_earlier(self) -> tuple[int, int]:
         """
         Count the keys that only the earlier backups have: those that ``is_foreign`` has
-        seen with any value, and those that it has not seen with their last value.
+        seen with any value, and those that lack their last write or delete.
         """
         found, missing = self._execute(
-            "SELECT total(has_any), "
-            "total(NOT is_found AND digest AND (NOT expires OR expires > ?)) FROM ("
+            "SELECT total(has_any), total(NOT is_found AND "
+            "(has_any OR digest AND (NOT expires OR expires > ?))) FROM ("
             "SELECT *, max(is_found) OVER one_key AS has_any, "
             "max(number) OVER one_key AS last FROM lines "
             "WINDOW one_key AS (PARTITION BY db, name)"
