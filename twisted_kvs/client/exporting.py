@@ -40,6 +40,10 @@ _KEY, _CHECKPOINT = b'{"type":"key"', b'{"type":"checkpoint"'
 _OMITTED = b',"omitted":'
 
 
+class NoSnapshot(NotServing):
+    """No node has begun the export."""
+
+
 class ExportStream:
     """One try to receive a backup."""
 
@@ -117,7 +121,7 @@ class ExportStream:
                 if client._now() >= until or {*failures.values()} == {OLD_NODE}:
                     break
                 client._run(pause(RETRY_S))
-        raise NotServing(f"no node exports: {describe_failures(failures)}")
+        raise NoSnapshot(f"no node exports: {describe_failures(failures)}")
 
     def _examine(self, lines: bytes) -> bytes:
         """Note what some lines say about the backup; return those to pass on."""

@@ -18,15 +18,17 @@ It then replaces nothing that it could not write again.
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, contextmanager
 from typing import NamedTuple
 
 from attrs import define
 
 from twisted_kvs.client import Client, backup, copying
+from twisted_kvs.client.exporting import NoSnapshot
 from twisted_kvs.core.errors import BadRequest, Forbidden, Unanswered
 from twisted_kvs.core.keys.link_rules import RECORDS
+from twisted_kvs.transfer.backups.files import ends_backup
 from twisted_kvs.transfer.backups.index import DISK_ERRORS
 
 from .imported_values import LIBRARIES, ImportedValues, LineValue, imported_values
@@ -112,14 +114,28 @@ class ExistingKeys:
         if (prefix := values.prefix_of_beginnings()) is None:
             return []
         # Accept a silent member: the load has seen the keys as this export does.
-        lines = backup.export(self._client, prefix, everything=False, warn=lambda _: 0)
+        lines = self._lines(prefix, lambda _: None)
         return [*map(_in_words, filter(values.is_beginning, values.read(lines)))]
 
     def _values(self, values: ImportedValues, prefix: str) -> Iterator[LineValue]:
-        client = self._client
         self._catch_up(prefix)
-        lines = backup.export(client, prefix, everything=False, warn=_refuse)
+        lines = self._lines(prefix, _refuse)
         return (one for one in values.read(lines) if self._is_concerned(one.database))
+
+    def _lines(self, prefix: str, warn: Callable[[str], object]) -> Iterator[bytes]:
+        """Yield the target's keys; call ``warn`` if they may lack writes."""
+        client = self._client
+        try:
+            yield from backup.export(client, prefix, everything=False, warn=warn)
+        except NoSnapshot:
+            # The target may run 0.9.0, and a comparison needs no single moment.
+            with closing(backup.follow(client, prefix, warn=lambda _: None)) as pieces:
+                for piece in pieces:
+                    yield piece
+                    if ends_backup(piece):
+                        break
+            if client.stale:
+                warn("the node lags, see kvs status")
 
     def _is_concerned(self, database: int) -> bool:
         return database == LIBRARIES or self._database in (None, database)
