@@ -230,6 +230,14 @@ class CommandTests(SnapshotCase):
         self.assertNotIn(b"job", self.path.read_bytes())
         self.save(0)
 
+    def test_emptied_cluster_without_a_member(self) -> None:
+        """While a member is away, the incomplete backup is the newest that there is."""
+        self.world.cluster.pause(list(self.world.cluster.processes)[1])
+        self.save(5)
+        self.kvs.delete("wait")
+        self.assertIn("--allow-empty", self.save(5))
+        self.assertIn(b"job", Path(f"{self.path}.incomplete").read_bytes())
+
     def test_nothing_has_changed(self) -> None:
         """An incremental backup without keys is no sign of an emptied cluster."""
         self.path.with_name("full").write_bytes(self.good)

@@ -194,15 +194,15 @@ class _Saving:
             )
 
     def _suffix(self) -> str:
-        if self._has_flaws:
-            return INCOMPLETE
+        suffix = INCOMPLETE if self._has_flaws else ""
+        path = os.path.realpath(self._output) + suffix if suffix else self._output
         is_empty = self._is_full and not self._has_keys
-        if is_empty and not self._may_be_empty and has_saved_keys(self._output):
+        if is_empty and not self._may_be_empty and has_saved_keys(path):
             raise Incomplete(
-                f"the cluster has no keys to save, but {self._output} has some, and "
-                "stays as it is; to replace it all the same, add --allow-empty"
+                f"the cluster has no keys to save, but {path} has some, and stays as "
+                "it is; to replace it all the same, add --allow-empty"
             )
-        return ""
+        return suffix
 
 
 def _check_prefix(client: Client, url: str) -> None:
