@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from itertools import count
 from typing import Any
 
 from click.testing import CliRunner
@@ -12,7 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.cli.main import main
 from twisted_kvs.client import BadRequest, NoReplicaReached, Omitted
-from twisted_kvs.client.protocol import merging
+from twisted_kvs.client.protocol import merging, reading
 from twisted_kvs.client.protocol.sequences import ElementPages
 from twisted_kvs.client.protocol.session import Actions
 from twisted_kvs.commands import list_chunks
@@ -97,12 +98,39 @@ class LargeValueTests(_WithNodes):
         self.after_page(lambda: self.other.put("q", "text"))
         self.assertEqual(self.kvs.get("q"), "text")
 
+    def test_replaced_all_the_time(self) -> None:
+        """A program builds the value anew, faster than its pages can be read."""
+        turns = count()
+
+        def build() -> None:
+            words = [f"{next(turns)}"] * 50
+            self.other.run(["DEL", "q"], ["RPUSH", "q", *words])
+
+        self.after_page(build, times=100)
+        value = self.kvs.get("q")
+        self.assertEqual(value, value[:1] * 50)
+
+    def test_one_command_gives_the_same_as_pages(self) -> None:
+        pairs = [word for n in range(1100) for word in (n / 3, f"m{n}")]
+        self.kvs.run(
+            ["SADD", "set", *pairs, b"\xff"],
+            ["HSET", "hash", *pairs, "f", b"\xff"],
+            ["ZADD", "zset", *pairs, "inf", b"\xff"],
+            *[("XADD", "stream", n, "f", n) for n in range(1, 50)],
+            ["RENAME", "q", "list"],
+        )
+        for kind in "set", "hash", "zset", "stream", "list":
+            pages = ElementPages(self.kvs._session, kind, kind, db=0, prefix=kind)
+            self.assertEqual(self.kvs._run(pages.at_once()), self.kvs.get(kind))
+
     def test_a_busy_list_is_read(self) -> None:
+        """That holds also if it is too long for one command."""
+        self.patch(reading, "ATOMIC_MAX", 10)
         self.after_page(lambda: self.other.run(["RPUSH", "q", "new"]), times=100)
         self.assertEqual(self.kvs.get("q"), [*JOBS, "new", "new", "new"])
 
     def test_a_set_is_deleted_during_its_scan(self) -> None:
-        self.patch(merging, "_ATOMIC_MAX", 10)
+        self.patch(merging, "ATOMIC_MAX", 10)
         self.patch(merging, "_SCAN_COUNT", 50)
         self.kvs.add_members("s", *range(400))
         real, scans = merging.run_one, iter(range(99))

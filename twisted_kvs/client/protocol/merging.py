@@ -30,7 +30,7 @@ from twisted_kvs.client.results import (
 )
 from twisted_kvs.core.errors import KVSError, TooLarge, Unanswered
 
-from .reading import etag_of
+from .reading import ATOMIC_MAX, etag_of
 from .sequences import by_score
 from .session import Actions, Call, Session, never, no_replica_reached
 
@@ -42,8 +42,6 @@ Words: TypeAlias = Sequence[Word]
 _POPS = {"LPOP", "RPOP", "LMPOP", "BLPOP", "BRPOP", "BLMPOP"}
 """The commands that are safe to retry: if a reply is lost, the elements return to the
 list."""
-_ATOMIC_MAX = 10_000
-"""A set or sorted set with up to this many members is read atomically."""
 _SCAN_COUNT = 5000
 
 
@@ -197,7 +195,7 @@ def _read_all(
     after = yield from etag_of(session, key)
     for _ in range(2):
         before, items = after, (yield from _scan(session, key, scan))
-        if len(items) <= _ATOMIC_MAX * (2 if scan == "ZSCAN" else 1):
+        if len(items) <= ATOMIC_MAX * (2 if scan == "ZSCAN" else 1):
             with suppress(TooLarge):
                 return list((yield from run_one(session, name, key, words)))
         if not (after := (yield from etag_of(session, key))):

@@ -9,7 +9,8 @@ A node shows only the length of a large value, so the client reads it in pages::
 
 The 1,000 elements were never the value.  So a read asks for the key's state again after
 the last page, and begins anew if the key has changed.  It cannot repeat that until the
-key is unchanged: a busy queue never is.  So the second try only needs the same kind.
+key is unchanged: a busy queue never is.  So the second try reads the value with one
+command.  If it is too large for that, its pages only need the same kind.
 
 ``calls``, ``listing`` and ``watching`` complete their values here.
 ``tests.client.test_whole_values`` plays the case.
@@ -18,6 +19,7 @@ key is unchanged: a busy queue never is.  So the second try only needs the same 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 
 from twisted_kvs.client.arguments import Text
 from twisted_kvs.client.results import Found, Omitted, Value, decode_found, with_details
@@ -28,16 +30,28 @@ from .session import Actions, Call, Session, never, quote
 
 TRIES_MAX = 5
 """How often a read begins anew while other clients change the kind of a large value."""
+ATOMIC_MAX = 10_000
+"""A value with up to this many items may be read with one command."""
 
 
 def read(session: Session, key: Text) -> Actions[Found | None]:
     """Read a key; a large value takes several requests."""
     key = session.name("key", key)
     found = yield from _read_state(session, key)
+    times: dict[Value, str] = {}
     for tries in range(TRIES_MAX):
         if found is None or not isinstance(found.value, Omitted):
             return found
         pages = ElementPages(session, key, found.kind, db=session.db or 0, prefix=key)
+        # Only pages have the TTLs of fields.
+        if tries and found.value.length <= ATOMIC_MAX and not times:
+            # The value may have many bytes, or another kind by now.
+            with suppress(BadRequest, TooLarge):
+                if value := (yield from pages.at_once()):
+                    whole = found._replace(
+                        value=value, stale=found.stale or pages.stale
+                    )
+                    return with_details(whole, len(value), {})
         value, times = yield from pages.all()
         before, found = found, (yield from _list_state(session, key))
         if found is None or found.kind != before.kind or not value:

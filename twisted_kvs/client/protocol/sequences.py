@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from math import isinf
 
 from twisted_kvs.client.arguments import Text
@@ -15,6 +16,15 @@ from twisted_kvs.client.results import (
 )
 
 from .session import PAUSE_MAX_S, Actions, Call, Pause, Session, no_replica_reached
+
+_WHOLE = {
+    "list": ("LRANGE", "0", "-1"),
+    "stream": ("XRANGE", "-", "+"),
+    "set": ("SMEMBERS",),
+    "hash": ("HGETALL",),
+    "zset": ("ZRANGE", "0", "-1", "WITHSCORES"),
+}
+"""The command that reads a whole value of each kind, without its key."""
 
 
 class ElementPages:
@@ -45,8 +55,13 @@ class ElementPages:
 
         :param extra_s: how long to wait for a node that is slow or stale.
         """
-        name = {"base64": to_base64(self._key)}
-        command = "KVS.ELEMENTS", name, self._kind, self._cursor
+        words = self._kind, self._cursor
+        self._cursor, page = yield from self._run("KVS.ELEMENTS", words, extra_s)
+        self.has_ended = self._cursor == "0"
+        return list(page)
+
+    def _run(self, name: str, words: Sequence[str], extra_s: float) -> Actions[Value]:
+        command = name, {"base64": to_base64(self._key)}, *words
         members = encode_fields({"commands": [command], "db": self._db})[1:-1]
         call = Call(
             "POST",
@@ -62,21 +77,36 @@ class ElementPages:
             if answer.stale:
                 yield Pause(PAUSE_MAX_S)
                 answer = yield from self._session.request(call)
-        self._cursor, page = answer.fields["results"][0]
-        self.has_ended, self.stale = self._cursor == "0", self.stale or answer.stale
-        return list(page)
+        self.stale = self.stale or answer.stale
+        return answer.fields["results"][0]
 
     def all(self) -> Actions[tuple[Value, dict[Value, str]]]:
         """Return the whole value and its ``field_expires``, as for a small value."""
         elements: list[Value] = []
         while not self.has_ended:
             elements += yield from self.next()
-            if self.stale and self._session.raise_unknown:
-                raise no_replica_reached(self._session.nodes.first.url)
+            self._check_not_stale()
+        value = self._value_of(elements)
+        return value, to_field_expires(elements, self._kind, value)
+
+    def at_once(self) -> Actions[Value]:
+        """Return the value as one command reads it; the node may refuse a large one."""
+        name, *words = _WHOLE[self._kind]
+        elements = yield from self._run(name, words, 0.0)
+        self._check_not_stale()
+        if self._kind in {"hash", "zset"}:
+            elements = [*zip(elements[::2], elements[1::2], strict=True)]
+        return self._value_of(elements)
+
+    def _check_not_stale(self) -> None:
+        if self.stale and self._session.raise_unknown:
+            raise no_replica_reached(self._session.nodes.first.url)
+
+    def _value_of(self, elements: list[Value]) -> Value:
         value, parse = to_value(elements, self._kind), self._session.parse_number
         if self._kind == "zset" and parse:
             value = {n: x if isinf(x) else parse(repr(x)) for n, x in value.items()}
-        return value, to_field_expires(elements, self._kind, value)
+        return value
 
 
 def to_value(elements: list[Value], kind: str) -> Value:
