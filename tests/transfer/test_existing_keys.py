@@ -15,6 +15,8 @@ from tests.selection import slow
 from twisted_kvs.cli.commands import restore as command
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.auth.client_tokens import encode_token
+from twisted_kvs.core.errors import NotFound
+from twisted_kvs.requests.export.exports import Exports
 from twisted_kvs.transfer.backups.files import increment_header
 from twisted_kvs.transfer.loads import resumed_loads
 
@@ -152,7 +154,7 @@ class ExistingKeysTests(CommandsCase):
         monday = self.file("monday", gzip.compress(texts[0]))
         tuesday, wednesday = self.file("tue", texts[1]), self.file("wed", texts[2])
         at = self.machine(2)
-        self.assertIn("lacks 2 keys", self.assert_refused(at, tuesday))
+        self.assertIn("lacks 2 writes", self.assert_refused(at, tuesday))
         self.kvs(at, "import", monday)
         self.assert_refused(at, wednesday)
         for path in tuesday, tuesday, wednesday:
@@ -161,6 +163,16 @@ class ExistingKeysTests(CommandsCase):
         self.assert_refused(at, monday)
         self.kvs(at, "put", put("c")["key"], "an order of today")
         self.assert_refused(at, wednesday)
+
+    def test_skipped_deletes(self) -> None:
+        """A backup that was not imported is noticed also if it only deletes."""
+        days = [[put("a", 1), put("b", 1)], [delete("b")], [put("c", 1)]]
+        paths = [self.file(str(day), saved(day, x)) for day, x in enumerate(days)]
+        at = self.machine(1)
+        self.kvs(at, "import", paths[0])
+        self.assertIn("name them, too", self.assert_refused(at, paths[2]))
+        self.kvs(at, "import", *paths[1:])
+        self.assertEqual(len(self.content(at)), 2)
 
     def test_changes_alone(self) -> None:
         """Without the earlier backups, an import cannot end with 0 by mistake."""
@@ -236,6 +248,23 @@ class ExistingKeysTests(CommandsCase):
         path = self.file("backup", saved(0, [put("a", 1)]))
         self.assertIn("--keep", self.kvs(first, "import", path, status=3).stderr)
 
+    def test_nodes_without_exports(self) -> None:
+        """Nodes of 0.9.0 lack that path, and get a backup after a rollback."""
+
+        async def unknown(*_: object) -> None:
+            raise NotFound("no such path")
+
+        self.patch(Exports, "open", unknown)
+        items = JOBS | {"value": ["a"] * 40}
+        path = self.file("backup", saved(0, [items, items | {"offset": 40}]))
+        at = self.filled([items])
+        said = self.kvs(at, "import", "--keep", path, status=5).stderr
+        self.assertIn("only the beginning", said)
+        self.kvs(at, "import", path)
+        self.kvs(at, "import", "--keep", path)
+        self.assertEqual(self.kvs(at, "run", "RPUSH", "jobs", "new").stdout, "81\n")
+        self.assertIn("--overwrite", self.kvs(at, "import", path, status=2).stderr)
+
     def test_endless_pipe(self) -> None:
         """Changes after the first keys are written, also under a prefix."""
         at = self.filled([put("a", 1)])
@@ -253,6 +282,24 @@ class ExistingKeysTests(CommandsCase):
         at = self.machine(1)
         self.kvs(at, "import", "--keep", monday, tuesday)
         self.assertEqual(self.kvs(at, "get", put("a")["key"]).stdout, "xx\n")
+
+    def test_keep_follows_a_pipe(self) -> None:
+        """Later lines change the keys that the same import has written."""
+        self.patch(resumed_loads, "LOAD_BYTES", 1)
+        monday = saved(0, [put("a", 1), put("b", 1), put("old", 1)])
+        tuesday = saved(1, [put("c", 1), put("a", 2), delete("b"), put("old", 2)])
+        changes = tuesday.partition(b"\n")[2]
+        for pieces in (
+            [monday, b"", tuesday],
+            [monday + changes],
+            [monday.partition(b"\n")[2], changes],
+        ):
+            at = self.filled([put("old", 3)], groups=2)
+            self.patch(command, "arriving", lambda _, given=pieces: iter(given))
+            self.kvs(at, "import", "--keep", "-")
+            sizes = [len(json.loads(one)["value"]) for one in self.content(at)]
+            self.assertEqual(sizes, [2, 1, 3])
+            self.patch(command, "arriving", lambda file: iter([file.read()]))
 
     def test_keep_names_a_list_without_its_end(self) -> None:
         """The list stays as it is, since a worker may have shortened it."""
