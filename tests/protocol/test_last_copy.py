@@ -149,6 +149,20 @@ class RemovalTests(_SlowCopies):
         error = self.assertRaises(Unanswered, self.took_s, self.remove(2, 0))
         self.assertIn(f"{self.names[1]} has made no progress", str(error))
 
+    def test_writes_that_the_successor_gives_up_are_no_copy(self) -> None:
+        """The request is repeated, as its error advises, until the line is back."""
+        self.begin(3, k=1, commit_s=0.001)
+        self.simulation.injector.cut(0, 1)
+        for _ in range(2):
+            self.assertRaises(Unanswered, self.took_s, self.remove(2, 0))
+        self.assertEqual(self.node(1).replication.lost_writes.given_up, KEYS)
+        removal = self.remove(2, 0)
+        self.cluster.advance(1)
+        self.simulation.injector.heal()
+        self.took_s(removal)
+        self.simulation.injector.kill(0)
+        self.assert_kept(1)
+
     def test_the_last_live_member_stays(self) -> None:
         self.begin(2, k=2)
         self.simulation.injector.kill(1)

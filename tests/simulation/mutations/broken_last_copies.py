@@ -17,7 +17,7 @@ MUTATIONS = (
     Mutation(
         "R16",
         "a removed node stops before another replica has the data",
-        "obstacle = await self._wait_for_heir(members.me, vv, self._may_find_heir)",
+        "obstacle = await self._wait_for_heir(members.me, own, self._may_find_heir)",
         "obstacle = None",
         History("put node=n0; remove_replicas at_once=True force=True"),
     ),
@@ -41,6 +41,13 @@ MUTATIONS = (
         "while has_answered or not any(map(self._serves, self._heirs())):",
         "while has_answered:",
         f"{_TESTS}.RemovalTests.test_a_busy_node_is_not_taken_for_dead",
+    ),
+    Mutation(
+        "R16",
+        "writes that a replica has given up as lost count as copied",
+        "has = below(report.vv, report.cuts_unknown_to(wanted))",
+        "has = report.vv",
+        f"{_TESTS}.RemovalTests.test_writes_that_the_successor_gives_up_are_no_copy",
     ),
     Mutation(
         "R16",

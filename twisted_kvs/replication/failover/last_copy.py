@@ -30,6 +30,7 @@ Rule: R16, view.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -48,6 +49,7 @@ from twisted_kvs.core.messages.peer import (
     Hindrance,
     Standing,
 )
+from twisted_kvs.core.replica.records.cuts import below
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.gossip.running import Exchanges
 from twisted_kvs.replication.messaging.messenger import Messenger
@@ -66,6 +68,8 @@ class _Report(NamedTuple):
     """What a node has on its disk."""
 
     vv: VersionVector
+    cuts: VersionVector
+    """Where the writes begin that ``vv`` covers, though they were given up as lost."""
     view: View
     keeps_all: bool
     """Whether the node stores all keys, and does not stop."""
@@ -73,10 +77,16 @@ class _Report(NamedTuple):
     is_full: bool = False
 
     @classmethod
-    def of(cls, vv: VersionVector, view: View, header: Header) -> _Report:
+    def of(
+        cls, vv: VersionVector, cuts: VersionVector, view: View, header: Header
+    ) -> _Report:
         keeps_all = header.holds_all and not header.is_stopping
         is_full = header.hindrance is Hindrance.DISK_FULL
-        return cls(vv, view, keeps_all, header.parts_stored, is_full)
+        return cls(vv, cuts, view, keeps_all, header.parts_stored, is_full)
+
+    def cuts_unknown_to(self, other: _Report) -> VersionVector:
+        """Return the cuts above which the other node may still have the writes."""
+        return {a: n for a, n in self.cuts.items() if other.cuts.get(a, n + 1) > n}
 
 
 @dataclass(slots=True)
@@ -93,12 +103,14 @@ class _Copy:
     is_complete: bool = False
     is_asked: bool = False
 
-    def heard(self, report: _Report, wanted: VersionVector, now: float) -> None:
-        progress = report.parts_stored, sum(meet(wanted, report.vv).values())
+    def heard(self, report: _Report, wanted: _Report, now: float) -> None:
+        # An heir that cannot reach the node gives its writes up, which is no copy.
+        has = below(report.vv, report.cuts_unknown_to(wanted))
+        progress = report.parts_stored, sum(meet(wanted.vv, has).values())
         if progress != self.progress:
             self.progress, self.progress_at = progress, now
         self.full_s += report.is_full * (now - self.heard_at)
-        self.heard_at, self.is_complete = now, leq(wanted, report.vv)
+        self.heard_at, self.is_complete = now, leq(wanted.vv, has)
 
     def obstacle(self, name: Name, now: float) -> str | None:
         """Return why to wait no longer for this heir, or None."""
@@ -137,7 +149,7 @@ class LastCopy:
             # A node with a full disk never reports its removal, but writes no more.
             if report.vv == passed_on or not report.view.shares_name(self.members.view):
                 return
-            if obstacle := await self._wait_for_heir(name, report.vv, lambda: True):
+            if obstacle := await self._wait_for_heir(name, report, lambda: True):
                 raise Unanswered(_not_copied(name, obstacle))
             if report.view.removed(name):
                 return
@@ -148,8 +160,8 @@ class LastCopy:
         members = self.members
         if not members.removed and any(map(self._serves, self._heirs_in_reach())):
             return True
-        vv = self.replica.durable.vv
-        obstacle = await self._wait_for_heir(members.me, vv, self._may_find_heir)
+        own = self._own_report()
+        obstacle = await self._wait_for_heir(members.me, own, self._may_find_heir)
         if obstacle and (members.removed or self._heirs_in_reach()):
             self._log.warn(
                 "this node may stop with the last copy of some writes: {reason}; keep "
@@ -212,28 +224,31 @@ class LastCopy:
             await deferLater(runtime.clock, POLL_S[1])
         return None
 
+    def _own_report(self) -> _Report:
+        durable, view = self.replica.durable, self.members.reported_view
+        return _Report.of(durable.vv, durable.cuts, view, self.messenger.header())
+
     async def _ask(self, name: Name) -> _Report | None:
         """
         Return the report of a node, which may be this one; None if it refuses.
 
         :raises PeerError: if it does not answer.
         """
-        view, header = self.members.reported_view, self.messenger.header()
-        vv = self.replica.durable.vv
+        own, header = self._own_report(), self.messenger.header()
         if name == self.members.me:
-            return _Report.of(vv, view, header)
+            return own
         limit_s = self.runtime.settings.gossip_progress_s
         answer = await self.messenger.ask(
             name, Hello(header), connect_s=_CONNECT_S, total_s=limit_s
         )
         if not isinstance(answer, HelloAnswer):
             return None
-        if answer.vectors is not None:  # Otherwise the digests are equal.
-            vv, view = answer.vectors.vv, View(answer.vectors.view)
-        return _Report.of(vv, view, answer.header)
+        if (theirs := answer.vectors) is None:  # The digests are equal.
+            return _Report.of(own.vv, own.cuts, own.view, answer.header)
+        return _Report.of(theirs.vv, theirs.cuts, View(theirs.view), answer.header)
 
     async def _wait_for_heir(
-        self, leaver: Name, vv: VersionVector, goes_on: Callable[[], bool]
+        self, leaver: Name, wanted: _Report, goes_on: Callable[[], bool]
     ) -> str | None:
         """Wait until an heir has these writes.  Return None, or why none has them."""
         runtime = self.runtime
@@ -242,14 +257,19 @@ class LastCopy:
         woken: Deferred[None] = Deferred()
 
         async def ask(name: Name, copy: _Copy) -> None:
+            nonlocal wanted
             copy.is_asked = True
             if report := await self._ask_heir(name):
-                copy.heard(report, vv, runtime.now())
+                if report.cuts_unknown_to(wanted):
+                    # Once the node knows them, it has those writes under new ids.
+                    with suppress(PeerError):
+                        wanted = await self._ask(leaver) or wanted
+                copy.heard(report, wanted, runtime.now())
             copy.is_asked = False
             if copy.is_complete and not woken.called:
                 woken.callback(None)
 
-        while vv:
+        while wanted.vv:
             now = runtime.now()
             heirs = {
                 name: copies.setdefault(name, _Copy(now, now))
@@ -283,7 +303,9 @@ class LastCopy:
         peer, state = self.members.peer(name), self.replica_set.of(name)
         if peer.undiallable and peer.view is not None:
             # It reports in the exchanges that it starts.
-            report = _Report(state.vv, peer.view, state.holds_all, state.parts_stored)
+            report = _Report(
+                state.vv, state.cuts, peer.view, state.holds_all, state.parts_stored
+            )
         else:
             try:
                 if (answer := await self._ask(name)) is None:
