@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from tests.groups.machines import PORT, Machine, MachinesCase
+from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
+from twisted_kvs.core.causality import Name
+from twisted_kvs.peers.envelope import NONCE_BYTES, Signer, peer_path
 
 REBOUND = f"evil.example.com:{PORT}"
 FOREIGN = "https://evil.example.com"
@@ -74,6 +77,25 @@ class ForeignPageTests(MachinesCase):
         for method in "GET", "POST":
             reply = machine.ask(method, "/v1/link", Host=REBOUND)
             self.assertNotIn(b"KVS_ALLOWED_HOSTS", reply.body)
+
+
+class PeerRouteTests(MachinesCase):
+    """Without a secret of the cluster, a page could sign a message as a node does."""
+
+    def test_a_page_is_no_peer(self) -> None:
+        """Nodes send no ``Origin``, and a browser adds it to each POST."""
+        machine, keys = self.machine(1), Secrets([DEFAULT_SECRET]).peer_keys
+        signer = Signer(me=Name("10.0.0.9:1"), boot_id=1, keys=keys)
+        envelope, header = signer.sign_request(
+            Name(machine.name), b"", nonce=bytes(NONCE_BYTES)
+        )
+        path = peer_path(envelope.version)
+        signed = {"Host": REBOUND, "KVS_Peer": header.decode()}
+        self.assertIn("kvs-peer", machine.ask("POST", path, **signed).headers)
+        for origin in f"http://{REBOUND}", "null":
+            reply = machine.ask("POST", path, Origin=origin, **signed)
+            self.assertNotIn("kvs-peer", reply.headers)
+            self.assertEqual(reply.status, 403)
 
 
 class WithGroupsTests(ForeignPageTests):
