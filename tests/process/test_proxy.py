@@ -95,3 +95,10 @@ class ProxyTests(CommandCase):
         missing = ask(name, "GET", "/kv-store/missing", headers=headers)
         self.assertEqual(missing.status, 404)
         self.assertGreater(len(missing.headers["kvs-causal-payload"]), 4096)
+        # The web UI may write, and a page under a rebound name reads nothing.
+        own, rebound = {"Origin": f"http://{name}"}, {"Host": "evil.example.com"}
+        statuses = [
+            ask(name, "DELETE", "/kv-store/large", headers=own).status,
+            ask(name, "GET", "/v1/keys", headers=rebound).status,
+        ]
+        self.assertEqual(statuses, [200, 403])
