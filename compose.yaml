@@ -10,7 +10,9 @@
 #                 must be readable for user 10001, and its name must begin with / or ./
 #   KVS_SECRET_FILE, KVS_AUTH_FILE
 #                 files in it: /run/kvs/secrets in place of KVS_SECRET, and /run/kvs/auth,
-#                 with which clients need tokens
+#                 with which clients need tokens; the cluster then needs a secret
+#   KVS_ALLOWED_HOSTS, KVS_CORS_ORIGINS
+#                 public names of this machine, and web sites that may use the nodes
 #   KVS_LINK      for a shop: the file of kvs link add in it, such as /run/kvs/link
 #   KVS_GROUPS    processes in each node, default 1; it can be raised, but not lowered.  With more,
 #                 Redis clients must support Redis Cluster and reach the nodes' network
@@ -64,6 +66,8 @@ x-settings: &settings
   KVS_SECRET:
   KVS_SECRET_FILE:
   KVS_AUTH_FILE:
+  KVS_ALLOWED_HOSTS:
+  KVS_CORS_ORIGINS:
   KVS_GROUPS:
   KVS_DATA_BYTES_MAX:
   KVS_EVICTION_POLICY:

@@ -1,4 +1,4 @@
-"""The shell script with which ``compose.yaml`` starts a node."""
+"""The shell script and the settings with which ``compose.yaml`` starts a node."""
 
 from __future__ import annotations
 
@@ -24,6 +24,15 @@ def announce(given: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         command, env=environ, capture_output=True, text=True, check=False
     )
+
+
+class SettingsTests(SynchronousTestCase):
+    """A node gets only the variables that the file lists."""
+
+    def test_those_that_a_refusal_of_a_client_names(self) -> None:
+        lines = (PROJECT / "compose.yaml").read_text("utf-8").splitlines()
+        for name in "KVS_ALLOWED_HOSTS", "KVS_CORS_ORIGINS":
+            self.assertIn(f"  {name}:", lines)
 
 
 class AnnounceTests(SynchronousTestCase):
