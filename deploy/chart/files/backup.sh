@@ -33,6 +33,7 @@ fi
 find . -maxdepth 1 -name '.kvs-export-*' -mtime +0 -delete
 KVS_TOKEN=$(kvs token --name backup-job --rights read --days 1)
 last=$(backups | tail -n 1)
+[ -n "$last" ] || last=$(find . -maxdepth 1 -name '*Z.backup.incomplete' | cut -c 3- | sort | tail -n 1)
 file=$(date -u +%Y-%m-%dT%H%M%SZ).backup
 status=0
 kvs export --output "$file" || status=$?

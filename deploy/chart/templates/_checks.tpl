@@ -145,7 +145,7 @@ replaces.  They stay so: if one entry went, the patch that Helm 3 sends would de
 {{- /* Helm cannot parse a certificate, but its names are plain text in DER. */}}
 {{- $first := dig "data" "tls.crt" "" $secret | b64dec | regexFind "-\\s[^-]+" | trimPrefix "-" | nospace | b64dec }}
 {{- if not (contains $host $first) }}
-{{- fail (printf "balancer.enabled: the certificate in the secret %s lacks the name %s, so clients would refuse it. Replace it, or delete the secret to get a new one with a new CA. If clients use another name, set tls.generate=false" $secret.metadata.name $host) }}
+{{- fail (printf "balancer.enabled: the certificate in the secret %s lacks the name %s, so clients would refuse it. Replace it, or delete the secret to get a new one with a new CA. If clients use another name, set tls.generate=false; to do without the balancer, balancer.enabled=false" $secret.metadata.name $host) }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -69,7 +69,7 @@ MUTATIONS = (
         "R22",
         "a second try replaces a later version below the floor",
         "return not self.remembers(self._first_sent_at(request)) and any(",
-        "if True:",
+        "return False and any(",
         _TESTS + "RedisTests.test_ids_that_were_lost_and_a_past_that_was_forgotten",
     ),
     Mutation(
