@@ -179,11 +179,7 @@ class ReplacedValueTests(WrongClockCase):
                     self.play(left, right, first_s=0, then_s=then_s), shown
                 )
 
-    def test_a_number_of_a_clock_that_is_ahead(self) -> None:
-        shown = self.play(["SET n 5"], "INCR n", first_s=HOURS_S, then_s=0)
-        self.assertEqual(shown, b"6")
-
-    def test_the_later_of_two_that_replace_such_a_number(self) -> None:
+    def test_the_later_of_two_that_replace_a_value_from_the_future(self) -> None:
         for early, late in (0, 2), (2, 0):
             for command, shown in ("SET n 2", b"2"), ("DEL n", None):
                 self.setUp()

@@ -97,13 +97,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R2",
-        "a number from the future comes back",
-        "as_crdt or merges(value)",
-        "merges(value)",
-        f"{_CASES}.ReplacedValueTests.test_a_number_of_a_clock_that_is_ahead",
-    ),
-    Mutation(
-        "R2",
         "a write follows any timestamp from the future",
         "old.ts <= wall_us + CLOCK_SLACK_US and",
         "old.ts and",

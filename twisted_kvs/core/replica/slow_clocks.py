@@ -9,11 +9,9 @@ too, since it keeps that timestamp.
 
 So a Redis write is dated just after the values that it replaces.  But it follows no
 timestamp from the future: one fast clock would decide the conflicts of a key for hours.
-If that value is a number, which a counter can build on, the write is stored as a CRDT
-instead.  A CRDT records what it has replaced, and keeps the time of its own clock.
 
-``Replica.put_together`` and ``LongBatch`` call both functions.  The cases are in
-``ReplacedValueTests``, in ``tests/protocol/test_wrong_clocks.py``.
+``Replica.put_together`` and ``LongBatch`` call ``above_replaced``.  The case is
+``test_as_with_right_clocks`` in ``tests/protocol/test_wrong_clocks.py``.
 
 Rule: R2, a write is one immutable version.
 """
@@ -23,9 +21,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from twisted_kvs.core.causality import COUNTER_MAX
-from twisted_kvs.core.crdt.numbers import TEXT_BYTES_MAX, parse
-from twisted_kvs.core.keys.rows import is_internal
-from twisted_kvs.core.values import from_stored, merges
+from twisted_kvs.core.values import merges
 from twisted_kvs.core.versions import CLOCK_SLACK_US, Antichain, Version, dominates
 
 _STEP_US = 2
@@ -50,13 +46,3 @@ def above_replaced(
     if not later or write.ts != ts or merges(write.value):
         return write
     return replace(write, ts=min(max(later) + _STEP_US, COUNTER_MAX))
-
-
-def is_future_number(shown: Version, wall_us: int) -> bool:
-    """Return whether a write that replaces this version must be stored as a CRDT."""
-    value = shown.value
-    if shown.ts <= wall_us + CLOCK_SLACK_US or is_internal(shown.key):
-        return False
-    if not value or merges(value) or len(value) > 2 * TEXT_BYTES_MAX:
-        return False
-    return parse(from_stored(value)) is not None

@@ -26,7 +26,7 @@ from twisted_kvs.core.replica.crdt_editor import CrdtEditor
 from twisted_kvs.core.replica.outcomes import Minted, Stage
 from twisted_kvs.core.replica.records.writers import Writer
 from twisted_kvs.core.replica.replica import Replica, new_version
-from twisted_kvs.core.replica.slow_clocks import above_replaced, is_future_number
+from twisted_kvs.core.replica.slow_clocks import above_replaced
 from twisted_kvs.core.values import merges
 from twisted_kvs.core.versions import Version, shown_among
 
@@ -110,8 +110,6 @@ class LongBatch:
         # The editor records the values that it replaces.
         is_recorded = key not in edited and merges(write[1])
         siblings = self.snapshot.siblings(key, as_outline=not is_recorded)
-        wall_us = self.ts - self._editor.clock_ahead_us
-        replaces = bool(siblings) and key not in renewed
         version = new_version(
             self._minter,
             write,
@@ -120,8 +118,8 @@ class LongBatch:
             ts=self.ts,
             version_ts=renewed.get(key, self._version_ts),
             past=past,
-            as_crdt=replaces and is_future_number(siblings[0], wall_us),
         )
+        wall_us = self.ts - self._editor.clock_ahead_us
         version = above_replaced(version, siblings, ts=self.ts, wall_us=wall_us)
         if not all(covers(past, old.dot) for old in siblings):
             whole = self.snapshot.siblings(key)
