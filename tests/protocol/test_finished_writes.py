@@ -19,6 +19,7 @@ from tests.resp.notifications import PATTERN, told
 from tests.resp.order_case import FailoverCase
 from tests.resp.sites_case import LOCAL_S, SitesCase
 from tests.selection import slow
+from twisted_kvs.core.errors import SlowDisk
 from twisted_kvs.core.formats.protocol import PROTOCOL_MIN
 from twisted_kvs.core.messages.options import RequestOptions
 from twisted_kvs.core.messages.requests import Write
@@ -260,6 +261,16 @@ class FinishedPutTests(BothPortsCase):
         self.ask(1, PUT, Write("k", b"2"))
         self.cluster.network.heal()
         self.assertEqual(self.ask(0, PUT, Write("k", b"3", (etag,))).status, 412)
+
+    def test_a_condition_keeps_its_second_at_a_slow_disk(self) -> None:
+        """The wait for the members and that for the disk must not add up."""
+        etag = str(header(self.ask(0, PUT, Write("k", b"1")), "ETag")).strip('"')
+        self.cluster.advance(1)
+        self.process(0).disk.delay_s = 2.5, 2.5
+        self.simulation.injector.cut(0, 1)
+        began = self.cluster.clock.seconds()
+        self.assertRaises(SlowDisk, self.ask, 0, PUT, Write("k", b"2", (etag,)))
+        self.assertLess(self.cluster.clock.seconds() - began, 1)
 
     def test_a_silent_primary_delays_one_put(self) -> None:
         self.simulation.injector.cut_off(0)

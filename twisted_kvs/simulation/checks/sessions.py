@@ -415,7 +415,13 @@ class ReadChecks:
     def _shows(self, fields: Fields, value: bytes | None) -> bool:
         if not (fields and value):
             return not (fields or value)
-        if is_binary(shown := show(value).value):
+        shown, _, length, *_, is_part = show(value)
+        if is_part or not {"value", "base64"} & fields.keys():
+            # A listing has only the length of a large value.
+            return (
+                is_part and "value" not in fields and _json(fields["length"]) == length
+            )
+        if is_binary(shown):
             return _json(fields["base64"], type=bytes) == content_view(shown)
         return bool(_json(shown) == _json(fields["value"]))
 
