@@ -124,7 +124,7 @@ class CommandTests(SynchronousTestCase):
         """The warning is also printed if a stale answer has no value."""
         self.node.then(404, {"result": "error", "msg": "no such key"}, KVS_Stale="true")
         result = self.run_kvs("get", "k")
-        self.assertEqual(result.exit_code, 1)
+        self.assertEqual(result.exit_code, 5)
         self.assertIn("not the newest", result.stderr)
 
     def test_put(self) -> None:

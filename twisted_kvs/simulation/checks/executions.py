@@ -13,6 +13,7 @@ from twisted_kvs.commands.replies import unpack_reply
 from twisted_kvs.commands.table import DROP_EXPIRED
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.keys.rows import is_internal
+from twisted_kvs.core.values import merges
 from twisted_kvs.core.versions import Version
 from twisted_kvs.requests.accepted import Accepted
 from twisted_kvs.simulation.model.collection_replies import READS
@@ -63,6 +64,11 @@ class Executions:
         with_replies, by_redis = commands_of(accepted, key), bool(accepted.replies)
         commands = [words for words, _ in with_replies if words[0] not in READS]
         [write] = [minted(v) for v in siblings if all(v.dot != o.dot for o in before)]
+        # A second try leaves later plain values, and then shows only beside them.
+        is_second = accepted.request.options.attempt.repeat is not None
+        others = [one for one in siblings if one.dot != write.dot]
+        if is_second and any(v.ts > write.ts and not merges(v.value) for v in others):
+            siblings = tuple([one for one in siblings if one.dot == write.dot])
         with checking("renewals"):
             self._renewals.executed(write, commands, siblings, wall_us=applied.wall_us)
         if key in KEYS or key in RACED_KEYS:

@@ -132,7 +132,7 @@ class FieldExpiries:
         if winners := self.bounds.winners(item):
             # A TTL belongs to the write for which it was set.  Of the shown write's
             # TTLs that no sibling has changed, the longest holds.
-            holding = [[t for t in _current(ttls) if w in t.effects] for w in winners]
+            holding = [_current({t for t in ttls if w in t.effects}) for w in winners]
             return {max([t.expires for t in one], default=math.inf) for one in holding}
         # Only increments are left.  A TTL, and a change of it, then count only if
         # their side has some of these increments.
