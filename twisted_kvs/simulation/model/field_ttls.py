@@ -106,6 +106,8 @@ def after_late_increments(known: Sequence[ModelVersion], bounds: Bounds) -> Boun
     for ttl in () if any(model.is_eviction for model in models) else ttls:
         others = {e for m in known for e in m.added - ttl.seen if e.item == ttl.item}
         is_late = [e.is_incr and e.origin.ts >= ttl.expires for e in others] == [True]
+        # A long step judges expiry by its start, and gets its timestamp at its end.
+        is_late = is_late and others.isdisjoint(ttl.heirs)
         is_last = all(t in ttl.replaced for t in ttls - {ttl} if t.item == ttl.item)
         if is_late and is_last and others | ttl.effects <= bounds.must:
             gone |= ttl.effects & overtaken
