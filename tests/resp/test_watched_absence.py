@@ -59,6 +59,37 @@ class WatchedAbsenceTests(RedisCase):
             self.compact()
             self.assertEqual(self.commits(), not changes)
 
+    def test_missed_delete(self) -> None:
+        """With a member away, a DEL without a value writes; that is no change."""
+        self.simulation.injector.kill(2, True)
+        self.cluster.advance(5)
+        for _ in range(2):
+            self.line.ask("WATCH", "k")
+            self.assertEqual([self.rival.ask("DEL", "k") for _ in range(2)], [0, 0])
+            self.assertTrue(self.node(0).replica.antichains.durable("k"))
+            self.assertTrue(self.commits())
+            self.come_and_go("k")
+        self.line.ask("WATCH", "k")
+        self.rival.ask("DEL", "k")
+        self.simulation.injector.start(2)
+        self.compact()
+        self.assertTrue(self.commits())
+
+    def test_change_before_it(self) -> None:
+        """The tombstone of a missed delete hides no real change."""
+        for is_compacted in False, True:
+            self.line.ask("WATCH", "k")
+            self.come_and_go("k")
+            if is_compacted:
+                self.compact()
+            self.simulation.injector.kill(2, True)
+            self.cluster.advance(5)
+            self.assertEqual([self.rival.ask("DEL", "k") for _ in range(2)], [0, 0])
+            self.simulation.injector.start(2)
+            if is_compacted:
+                self.compact()
+            self.assertFalse(self.commits())
+
     def test_other_keys_come_and_go(self) -> None:
         self.line.ask("WATCH", "k")
         for turn in range(10):

@@ -91,8 +91,8 @@ MUTATIONS = (
     Mutation(
         "R57",
         "WATCH misses that a key was created and deleted",
-        "[*competing(self._siblings(key)), *sealed]",
-        "sealed",
+        "[dot for dot in dots if etag([dot]) not in writes]",
+        "[]",
         "tests.resp.test_order.HealthyTests.test_watch_of_an_absent_key",
     ),
     Mutation(
@@ -112,9 +112,23 @@ MUTATIONS = (
     Mutation(
         "R57",
         "WATCH takes a write from before it for a change",
-        " if not covers(seen, dot)]",
-        "]",
+        "self._sealed(key) if not covers(seen, dot)]",
+        "self._sealed(key)]",
         "tests.resp.test_watched_absence.WatchedAbsenceTests.test_deleted",
+    ),
+    Mutation(
+        "R57",
+        "a DEL that finds no value aborts a WATCH",
+        "self.missed.add(key)",
+        "pass",
+        "tests.resp.test_watched_absence.WatchedAbsenceTests.test_missed_delete",
+    ),
+    Mutation(
+        "R57",
+        "a DEL that finds no value hides a sealed change from WATCH",
+        "[*competing(replaced), *self._sealed(tombstone.key)]",
+        "[*competing(replaced)]",
+        "tests.resp.test_watched_absence.WatchedAbsenceTests.test_change_before_it",
     ),
     Mutation(
         "R57",

@@ -78,6 +78,7 @@ class BatchWriter:
             }
         if batch.edited or batch.renewed:
             self.old_disks.before_changing(batch.values, batch.edited, batch.renewed)
+        missed = {key: replica.antichains.outline(key) for key in batch.missed}
         dating = None
         if batch.first_us is not None:
             derived = batch.edited | batch.renewed.keys()
@@ -94,6 +95,10 @@ class BatchWriter:
             dating=dating,
         )
         committer.correct(batch.size, [one.version for one in written])
+        for version in [one.version for one in written] if missed else ():
+            # A missing write in its past may be a value that it replaces unseen.
+            if version.key in missed and leq(version.past, replica.applied_vv):
+                replica.sealed_keys.add_missed_delete(version, missed[version.key])
         records, at, ahead_us = [], 0, replica.editor.clock_ahead_us
         for accepted in batch.accepted:
             versions = written[at : at + len(accepted.values)]

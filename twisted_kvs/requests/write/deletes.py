@@ -12,9 +12,8 @@ A key that has no value here may have one elsewhere.  Here node 2 is cut off::
 So the ``DEL`` writes a tombstone all the same.  It still returns 0.
 
 A tombstone for every delete would be simplest, and plain HTTP deletes do that.  But
-caches delete missing keys all the time.  Each such ``DEL`` would cost a commit, and
-would abort the transaction of a client that watches the key.  So the primary skips the
-tombstone while it is sure to have all finished writes
+caches delete missing keys all the time.  Each such ``DEL`` would cost a commit.  So the
+primary skips the tombstone while it is sure to have all finished writes
 (``freshness/finished_writes.py``).
 
 ``PlainWrites`` calls ``finds_value`` and ``is_blind``.  Redis commands call

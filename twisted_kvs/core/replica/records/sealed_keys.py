@@ -20,15 +20,20 @@ The record is complete above a vector, its horizon.  That rises when the process
 when the record overflows, and when seals arrive in a stage.  A ``WATCH`` below the
 horizon may have missed a write, so its ``EXEC`` fails, too.  The next one is above it.
 
-``Replica`` calls ``add``, and ``Keyspace.has_changed`` asks.  The case is
-``test_expired`` in ``tests/resp/test_watched_absence.py``.
+The opposite case is a ``DEL`` that finds no value while a member is away.  It writes a
+tombstone, and yet ``EXEC`` must succeed.  To ignore that tombstone would be wrong: it
+may have replaced the trace of a real change.  So the replica that writes it remembers
+which writes it stands for.
+
+``Replica`` calls ``add``, ``BatchWriter`` calls ``add_missed_delete``, and
+``Keyspace.has_changed`` asks.  The cases are in ``tests/resp/test_watched_absence.py``.
 
 Rule: R57, steps.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import lru_cache
 
 import msgspec
@@ -44,10 +49,13 @@ from twisted_kvs.core.causality import (
 )
 from twisted_kvs.core.formats.base64url import from_base64url, to_base64url
 from twisted_kvs.core.gc.retired_actors import Retired
+from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.versions import Antichain, Version, competing
 
 BYTES_MAX = 16 * 2**20
 """Limit for the memory of the record: at least the last 25,000 keys of 30 bytes."""
+_MISSED_BYTES_MAX = 4 * 2**20
+"""Limit for the record of deletes that have found no value: about the last 5,000."""
 _ENTRY_BYTES = 300
 _decode = msgspec.msgpack.Decoder(dict[Actor, int]).decode
 
@@ -82,6 +90,11 @@ class SealedKeys:
         self._young_upto: dict[Actor, int] = {}
         self._old_upto: dict[Actor, int] = {}
         self._horizon: VersionVector = EMPTY
+        self._missed: LruCache[Dot, frozenset[Dot]] = LruCache(
+            _MISSED_BYTES_MAX, size=lambda _, dots: _ENTRY_BYTES + 100 * len(dots)
+        )
+        """For the tombstone of a delete that has found no value: the writes that it
+        stands for."""
 
     def add(self, key: str, siblings: Antichain, seal: Version) -> None:
         """Record that a seal replaces the siblings of a key."""
@@ -98,6 +111,11 @@ class SealedKeys:
             self._old, self._old_upto = self._young, self._young_upto
             self._young, self._young_upto, self._young_bytes = {}, {}, 0
 
+    def add_missed_delete(self, tombstone: Version, replaced: Antichain) -> None:
+        """Record the tombstone of a delete that has found no value."""
+        dots = [*competing(replaced), *self._sealed(tombstone.key)]
+        self._missed.put(tombstone.dot, self._changes(dots))
+
     def lose(self, upto: VersionVector) -> None:
         """Record that seals may have replaced any of these writes without an entry."""
         self._horizon = join(self._horizon, upto)
@@ -107,16 +125,31 @@ class SealedKeys:
         vv = self._retired().pack(self._durable(), self._shared())
         return to_base64url(msgspec.msgpack.encode(dict(vv))).decode()
 
-    def unseen(self, key: str, checkpoint: str) -> list[Dot] | None:
+    def unseen(self, key: str, checkpoint: str, stored: list[Dot]) -> list[Dot] | None:
         """
-        Return the sealed writes of a key that a checkpoint does not cover; None if
-        they are not known.
+        Return the writes of a key that may be changes since a checkpoint; None if they
+        are not known.
+
+        :param stored: the dots of its versions that ``WATCH`` has not found.
         """
         seen = self._retired().unpack(_vector_of(checkpoint))
         if not leq(self._horizon, seen):
             return None
-        dots = self._young.get(key) or self._old.get(key, ())
-        return [dot for dot in dots if not covers(seen, dot)]
+        new = stored + [dot for dot in self._sealed(key) if not covers(seen, dot)]
+        return [
+            dot for dot in self._changes(new) if dot in new or not covers(seen, dot)
+        ]
+
+    def _sealed(self, key: str) -> tuple[Dot, ...]:
+        return self._young.get(key) or self._old.get(key, ())
+
+    def _changes(self, dots: Iterable[Dot]) -> frozenset[Dot]:
+        """Replace each missed delete among some writes by those that it stands for."""
+        changes: set[Dot] = set()
+        for dot in dots:
+            earlier = self._missed.get(dot)
+            changes |= {dot} if earlier is None else earlier
+        return frozenset(changes)
 
 
 @lru_cache(maxsize=4)  # The keys of one WATCH share their checkpoint.
