@@ -262,6 +262,17 @@ class FinishedPutTests(BothPortsCase):
         self.cluster.network.heal()
         self.assertEqual(self.ask(0, PUT, Write("k", b"3", (etag,))).status, 412)
 
+    def test_a_condition_waits_for_a_backlog(self) -> None:
+        """The missing writes come in many parts, which takes half a second."""
+        self.begin(delta_part_versions_max=1)
+        etag = str(header(self.ask(0, PUT, Write("k", b"1")), "ETag")).strip('"')
+        self.cluster.advance(1)
+        self.simulation.injector.cut_off(0)
+        self.fill(1, *map(str, range(20)), "k")
+        self.cluster.network.heal()
+        self.process(0).disk.delay_s = 0.02, 0.02
+        self.assertEqual(self.ask(0, PUT, Write("k", b"3", (etag,))).status, 412)
+
     def test_a_condition_keeps_its_second_at_a_slow_disk(self) -> None:
         """The wait for the members and that for the disk must not add up."""
         etag = str(header(self.ask(0, PUT, Write("k", b"1")), "ETag")).strip('"')

@@ -219,7 +219,7 @@ class FullDiskTests(SpeculationCase):
         self.assertEqual(len(self.lines[0].received()), 1)
 
     def test_no_answer_after_a_pull(self) -> None:
-        """The first write of a client has waited for peers, and keeps its second."""
+        """The first write keeps its second; the next one waits its turn."""
         jams = self.cluster.network.faults.jams
         jams.update((name, self.names[0]) for name in self.names[1:])
         lines = self.connect(0), self.connect(0)
@@ -227,7 +227,8 @@ class FullDiskTests(SpeculationCase):
             line.send("MSET", "k", "new")
             self.cluster.advance(0.001)
         self.cluster.advance(0.99)
-        self.assertEqual([len(line.received()) for line in lines], [1, 1])
+        self.assertEqual([len(line.received()) for line in lines], [1, 0])
+        self.assert_refused(lines[1].answer(limit_s=6), "UNKNOWN")
 
     def test_no_answer_delays_no_recovery(self) -> None:
         """The last replica takes a write 1.5 s after its disk has room again."""

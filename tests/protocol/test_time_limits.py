@@ -70,7 +70,7 @@ class ReplyTimeTests(FailoverCase):
         self.cluster.advance(0.5)
         self.assertEqual(keepalive.without_silent(["id"]), [])
 
-    def test_command_is_forwarded_late(self) -> None:
+    def test_read_is_forwarded_late(self) -> None:
         """The primary waits for missing writes only for the rest of the second."""
         clock, deadlines = self.cluster.clock, list[float]()
 
@@ -80,11 +80,10 @@ class ReplyTimeTests(FailoverCase):
 
         late: Deferred[None] = deferLater(clock, 0.8)
         self.patch(self.node(3).requests.routing.forwarder, "ready", lambda: late)
-        self.patch(
-            self.node(self.first).requests.writing.replica_writes, "execute", execute
-        )
+        reading = self.node(self.first).requests.reading
+        self.patch(reading.replica_reads, "read", execute)
         began = clock.seconds()
-        self.lines[3].send("SET", "k", "v", "EX", 9)  # A plain SET would be no step.
+        self.lines[3].send("SCAN", 0)  # A GET would go straight to the primary.
         self.assertTrue(self.cluster.advance(1, until=lambda: bool(deadlines)))
         self.assertTrue(late.called)
         self.assertLess(deadlines[0] - began, 1)

@@ -88,11 +88,14 @@ class FinishedWrites:
         """
         Check that this node has the finished writes of the members that it reaches.
 
-        :raises MustAskMembers: if it may lack some, and has not asked for them.
+        :raises MustAskMembers: if it may lack some, and has not asked for them, or is
+            still receiving them.
         """
         if not any(map(self._answers, self._unsure(request))):
             self._renew()
-        elif not self._was_asked(request):
+        elif not self._was_asked(request) or (
+            self._pulls.receiving and self._left_s(request) > 0
+        ):
             raise MustAskMembers
 
     def ask(self, request: KeyRequest) -> Deferred[None]:
@@ -101,7 +104,7 @@ class FinishedWrites:
         began, names = runtime.now(), [*filter(self._answers, self._unsure(request))]
         # Allow two round trips: a pull that is under way comes first.
         limit_s = settings.ask_tried_s + 2 * self._members.sites.longest_delay_s(names)
-        limit_s = min(limit_s, request.limit - 2 * settings.answer_reserve_s - began)
+        limit_s = min(limit_s, self._left_s(request))
         # Leave the time to the commit if a member's answer would come too late anyway.
         round_trip_s = self._members.sites.round_trip_s
         names = [name for name in names if round_trip_s(name) < limit_s]
@@ -114,6 +117,11 @@ class FinishedWrites:
 
         pulled = DeferredList(self._pull(names), consumeErrors=True)
         return pulled.addTimeout(max(limit_s, 0), runtime.clock).addBoth(end)
+
+    def _left_s(self, request: KeyRequest) -> float:
+        """Return how long a request can wait, and still have time for its commit."""
+        runtime = self._runtime
+        return request.limit - 2 * runtime.settings.answer_reserve_s - runtime.now()
 
     def _was_asked(self, request: KeyRequest) -> bool:
         return self._asked_at >= request.arrived_at
