@@ -76,7 +76,8 @@ class MovePageTests(FollowingCase):
         self.spawn(*self.words(follow))
         self.wait_for(READY)
         self.assertTrue(prints(self.log.read_text(), follow.shown))
-        printed = self.kvs(*self.words(verify)).decode()
+        # The keys of the running application keep changing.
+        printed = self.kvs(*self.words(verify), status=5).decode()
         self.assertTrue(prints(printed, verify.shown), printed)
         new = self.load(to, "web", "worker")
         began = time.monotonic()
