@@ -8,7 +8,8 @@ from tests.protocol.second_try_case import PROXY, SecondTryCase
 from tests.protocol.written import play
 from tests.selection import slow
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.messages.requests import Operation, Write
+from twisted_kvs.core.messages.options import RequestOptions
+from twisted_kvs.core.messages.requests import Hidden, Operation, Write
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.requests.second_tries import SecondTries
@@ -180,6 +181,30 @@ class PlainWriteTests(SecondTryCase):
         self.assertEqual(self.cluster.wait(answer).status, 200)
         self.heal()
         self.assertEqual(self.everywhere("MGET", "k", "j"), [[b"second", b"first"]] * 4)
+
+    def test_restored_siblings_have_the_actor_of_their_winner(self) -> None:
+        """A second try that spares a version writes under a new actor."""
+        self.patch(SecondTries, "remembers", lambda *_: False)
+        for at in range(3):
+            self.mute(at)
+        options = RequestOptions(hidden={"k": (Hidden(b'"loser"', 0),)})
+        writes, proxy = (Write("k", b'"winner"'),), Answers(self.node(PROXY))
+        answer = proxy.change(Operation.BATCH, writes, EMPTY_PAYLOAD, options)
+        self.cluster.advance(0.1)
+        [taker] = [n for n in self.names if self.value(n)]
+        for name in set(self.names[:3]) - {taker}:
+            self.cluster.client().put(name, "k", "later")
+        self.simulation.injector.heal()
+        self.simulation.injector.cut_off(self.names.index(taker))
+        self.assertEqual(self.cluster.wait(answer).status, 200)
+        self.heal()
+        versions = self.node(0).replica.antichains.durable("k")
+        winners, losers = (
+            {one.actor for one in versions if one.value == value}
+            for value in (b'"winner"', b'"loser"')
+        )
+        self.assertEqual(len(winners), 2)
+        self.assertEqual(losers, winners)
 
     def value(self, name: Name) -> bool:
         return self.cluster.nodes[name].replica.has_value("k")

@@ -111,7 +111,8 @@ class BatchWriter:
             if executed.id:
                 replica.executed.add(executed)
         if first.options.hidden:
-            hidden = put_hidden(replica, written, first.options.hidden)
+            writers = dating.writers if dating else None
+            hidden = put_hidden(replica, written, first.options.hidden, writers)
             committer.expect([one.version for one in hidden])
             written += hidden
         if self.on_minted:

@@ -27,6 +27,7 @@ from twisted_kvs.core.crdt.contents import has_field_ttls, kind_of
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.messages.requests import HIDDEN_MAX, Hidden
 from twisted_kvs.core.replica.outcomes import Minted
+from twisted_kvs.core.replica.records.writers import Writers
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.values import VALUE_BYTES_MAX, merges, shown_bytes
 from twisted_kvs.core.versions import Antichain, Version, has_any_value, rank, winner
@@ -81,16 +82,20 @@ def _loses(sibling: Hidden, won: Version) -> bool:
 
 
 def put_hidden(
-    replica: Replica, winners: Sequence[Minted], hidden: Mapping[str, Sequence[Hidden]]
+    replica: Replica,
+    winners: Sequence[Minted],
+    hidden: Mapping[str, Sequence[Hidden]],
+    writers: Writers | None = None,
 ) -> list[Minted]:
     """
     Write versions that are concurrent with the batch just written, and lose against it.
 
     :param winners: what ``Replica.put_together`` has returned, in this turn.
     :param hidden: by key, highest rank first.
+    :param writers: those of the winners, if a second try has its own.
     :returns: the new versions; the causal payload of the last one covers all writes.
     """
-    first, writers = winners[0].version, replica.writers
+    first, writers = winners[0].version, writers or replica.writers
     writer = writers.first if first.actor == writers.first.actor else writers.second
     before = {**first.past, first.actor: first.counter - 1}
     past = {actor: counter for actor, counter in before.items() if counter}
