@@ -27,7 +27,8 @@ would win.
 
 ``RoutingPolicy`` calls ``with_id`` before the first try, and ``mark`` after each one
 without an answer.  ``Forwarder`` calls ``replaced``, and ``BatchWriter`` ``dating``.
-``core/crdt/sequences/pushes.py`` keeps one copy of a push that has run twice.
+``core/crdt/sequences/pushes.py`` keeps one copy of a push that has run twice, and
+``core/crdt/repeated_puts.py`` lets a removal remove both copies of a field or member.
 
 The cases are in ``tests/protocol/test_second_tries.py``.
 
@@ -123,13 +124,30 @@ class SecondTries:
         if request.operation.reads or self._protocol.version < _PROTOCOL:
             return request
         if (last := request.options.attempt.repeat) is not None:
-            return request.with_attempt(repeat=Repeat(last.first_us, last.count + 1))
+            only = silent if silent == last.replica else ""
+            repeat = Repeat(last.first_us, last.count + 1, only)
+            return request.with_attempt(repeat=repeat)
         if request.options.steps and request.unanswered_at is None:
             request = replace(request, unanswered_at=sent_at)
         peers = self._members.peers & {*self._members.alive(), silent}
         first_us = self._runtime.wall_clock.earliest_us(peers, sent_at)
         # Less a microsecond, so that no tie with a later write is possible.
-        return request.with_attempt(repeat=Repeat(max(first_us - 1, 0), 1))
+        return request.with_attempt(repeat=Repeat(max(first_us - 1, 0), 1, silent))
+
+    def at_primary(self, request: KeyRequest, taken_over_at: float) -> KeyRequest:
+        """
+        Return a request that this node, the primary, has got.  It is no second try if
+        all earlier ones were sent here and were lost.  Dated back, it would lose
+        against commands that have read the key without it.
+        """
+        repeat = request.options.attempt.repeat
+        if repeat is None or repeat.replica != self._runtime.me:
+            return request
+        sent_at = self._first_sent_at(request)
+        # Before its takeover, this node would have passed the request on.
+        if taken_over_at <= sent_at - TRANSIT_S and self.remembers(sent_at):
+            return request.with_attempt(repeat=None)
+        return request
 
     def remembers(self, sent_at: float) -> bool:
         """

@@ -47,6 +47,7 @@ class PeerParts(Parts):
             routing.router,
             reading.replica_reads,
             writing.replica_writes,
+            routing.second_tries,
         )
         self.acknowledged = AcknowledgedWrites(runtime, committer, local.early_answers)
 
