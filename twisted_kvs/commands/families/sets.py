@@ -9,6 +9,7 @@ from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.meter import ITEM_US
 from twisted_kvs.commands.replies import RedisError, Reply, Shape, Shaped
 from twisted_kvs.core.crdt.contents import ValueKind
+from twisted_kvs.core.crdt.draft import BYTES_MAX
 
 from .items import as_array, sample
 
@@ -62,5 +63,5 @@ def smove(keyspace: Keyspace, args: Args) -> Reply:
         return 0
     if old != new:
         keyspace.remove(old, SET, [name])
-        keyspace.edit_collection(new, SET).put({name: b""})
+        keyspace.put_items(new, SET, {name: b""}, BYTES_MAX)
     return 1

@@ -282,9 +282,12 @@ class PagedDraft(PagedItems):
     def put(self, items: Items) -> int:
         """Set fields or members, as ``Draft.put`` does."""
         new = list[int]()
-        self._change(
-            items, lambda page, some: new.append(page.put({n: items[n] for n in some}))
-        )
+
+        def put(page: Draft, names: list[bytes]) -> None:
+            new.append(page.put({name: items[name] for name in names}))
+            self._context.record_put(page.state, names)
+
+        self._change(items, put)
         return sum(new)
 
     def count(self, name: bytes, target: Number) -> None:

@@ -148,7 +148,7 @@ def quarters(
 ) -> dict[str, State]:
     """
     Split a page in four by the next digit of the paths; each part inherits the page's
-    ``seen`` and ``horizon``.
+    ``seen``, ``horizon`` and ``pushes``.
     """
     old = page.history
     parts = {
@@ -163,5 +163,6 @@ def quarters(
     for name, record in (old.leaving | old.removed).items():
         parts[path(name)[depth]].history.removed[name] = record
     for part in parts.values():
+        part.history.pushes = old.pushes
         part.measure()
     return parts

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Sequence
+from itertools import permutations
 
 from twisted_kvs.core.causality import (
     Actor,
@@ -46,6 +47,7 @@ from twisted_kvs.simulation.excuses.events import Event
 from twisted_kvs.simulation.model.collection_replies import demand_replies
 from twisted_kvs.simulation.model.crdt_spec import (
     NO_TTL,
+    STRING,
     TIE_US,
     Bounds,
     Effect,
@@ -145,6 +147,10 @@ class CrdtChecks:
         because they wrote to a CRDT with many writers."""
         self._judged_states: set[tuple[object, ...]] = set()
         self._field_ttls: list[FieldTtl] = []
+        self._requests: dict[tuple[str, str], list[ModelVersion]] = {}
+        """The versions that each request has made of each key."""
+        self._twins: dict[Effect, set[Effect]] = {}
+        """For an addition, those of the other tries of its request."""
         self.executions: dict[Words, list[tuple[Process, Write]]] = {}
         """The versions that each command has made, to check that an increment counted
         as often as its reply allows."""
@@ -231,6 +237,18 @@ class CrdtChecks:
         self._check_new_ttl(model, ttls_after(commands, before, write, now))
         self._add(model)
         self._events["merged"] += len(siblings) > 1
+
+    def on_request(self, request_id: str, dot: Dot) -> None:
+        """Record which request has made a version that ``on_version`` has got."""
+        if not request_id or (model := self._models.get(dot)) is None:
+            return
+        name = request_id.partition("+")[0], model.write.key
+        tries = self._requests.setdefault(name, [])
+        tries.append(model)
+        own = [e for m in tries for e in m.added if e.origin is m.write]
+        for one, other in permutations([e for e in own if not e.is_incr], 2):
+            if one.item == other.item != STRING and one.origin is not other.origin:
+                self._twins.setdefault(one, set()).add(other)
 
     def _check_timestamp(
         self, applied: AppliedBatch, write: Write, commands: Sequence[Words]
@@ -507,6 +525,9 @@ class CrdtChecks:
         ):
             unsure |= self._excuse(lost | back, event)
             removed -= back
+        # A removal that has seen one try of a request may remove the other one, too.
+        twins = {t for e in removed | unsure for t in self._twins.get(e, ())}
+        unsure |= self._excuse(twins - removed, Event.REPEATED_REQUEST)
         removed |= self._overwritten(live, included)
         back = self._excuse(self._recounted(known, live - removed), Event.PARTITION)
         return Bounds(live - removed - unsure, (live - removed) | back)

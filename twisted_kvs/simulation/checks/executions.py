@@ -77,6 +77,7 @@ class Executions:
                     writes = [one for one in with_replies if one[0][0] not in READS]
                     commands = self._crdts.simplified(applied, writes)
                 self._crdts.on_version(applied, write.dot, commands, by_redis=by_redis)
+                self._crdts.on_request(accepted.request.options.id, write.dot)
         if key in {HASH, SET, ZSET} and by_redis:
             with checking("merging"):
                 self._crdts.check_replies(applied, key, with_replies)

@@ -52,7 +52,10 @@ from .positions import INLINE
 
 IN_HEAD = bytes(2)
 """In place of the end of a lane's name: the elements are items of the head."""
-_ENTRY = struct.Struct(">II2sQI")
+OF_PUTS = b"\xff\xff"
+"""In the same place: the entry names the stamps of fields or members that were written;
+see ``core/crdt/repeated_puts.py``."""
+ENTRY = struct.Struct(">II2sQI")
 """An entry of a record: the step, the checksum, and a ``Place``."""
 
 Place: TypeAlias = tuple[bytes, int, int]
@@ -62,7 +65,7 @@ _Mark: TypeAlias = tuple[int, int]
 
 
 class RequestPushes(Struct, kw_only=True):
-    """Records the pushes of one try of a forwarded request."""
+    """Records the pushes of one try of a forwarded request, and its other additions."""
 
     process: int
     """The boot id of the forwarding node."""
@@ -95,6 +98,39 @@ class RequestPushes(Struct, kw_only=True):
         for content in pushed[0]:
             checksum = zlib.crc32(content, checksum ^ len(content))
         mark = self.first_step + step, checksum
+        tag, entries, kept = self._divide(history, tag)
+        for one in kept:
+            is_twin = (one.process, one.number) == (self.process, self.number)
+            if is_twin and mark in _places(one):
+                raise Unanswered(MAYBE_EXECUTED)
+        for place in pushed[1]:
+            entries += ENTRY.pack(*mark, *place)
+        own = PushRecord(self.process, self.number, self.earlier_tries, tag, entries)
+        history.pushes = (*kept, own)
+
+    def record_put(self, step: int, state: State, names: Iterable[bytes]) -> None:
+        """Record the items that a step has just written to a collection or a page."""
+        tag = state.cell(next(iter(names))).entries[0][:TAG_BYTES]
+        first = stamp = int.from_bytes(tag[:STAMP_BYTES])
+        step, checksum = self.first_step + step, 0
+        tag, entries, kept = self._divide(state.history, tag)
+        if entries and (last := ENTRY.unpack(entries[-ENTRY.size :]))[2] == OF_PUTS:
+            entries, checksum, first = entries[: -ENTRY.size], last[1], last[3]
+        checksum = zlib.crc32(b"\0".join(names), checksum)
+        count = min(stamp - first + 1, 2**32 - 1)
+        entries += ENTRY.pack(step, checksum, OF_PUTS, first, count)
+        own = PushRecord(self.process, self.number, self.earlier_tries, tag, entries)
+        state.history.pushes = (*kept, own)
+
+    def _divide(
+        self, history: History, tag: bytes
+    ) -> tuple[bytes, bytes, list[PushRecord]]:
+        """
+        Return the tag of this try, its entries so far, and the other records that are
+        still needed.
+
+        :param tag: that of a change which the try has just made.
+        """
         self.stamp = self.stamp or int.from_bytes(tag[:STAMP_BYTES])
         tag = self.stamp.to_bytes(STAMP_BYTES) + tag[STAMP_BYTES:]
         kept, entries = [], b""
@@ -102,14 +138,8 @@ class RequestPushes(Struct, kw_only=True):
             if one.tag == tag:
                 entries = one.entries
             elif one.process != self.process or not self._has_ended(one):
-                is_twin = (one.process, one.number) == (self.process, self.number)
-                if is_twin and mark in _places(one):
-                    raise Unanswered(MAYBE_EXECUTED)
                 kept.append(one)
-        for place in pushed[1]:
-            entries += _ENTRY.pack(*mark, *place)
-        own = PushRecord(self.process, self.number, self.earlier_tries, tag, entries)
-        history.pushes = (*kept, own)
+        return tag, entries, kept
 
     def _has_ended(self, record: PushRecord) -> bool:
         """Whether a record is of a first try that the forwarder will not repeat."""
@@ -120,7 +150,7 @@ class RequestPushes(Struct, kw_only=True):
 
 def _places(record: PushRecord) -> dict[_Mark, list[Place]]:
     places: dict[_Mark, list[Place]] = {}
-    for step, checksum, lane, start, count in _ENTRY.iter_unpack(record.entries):
+    for step, checksum, lane, start, count in ENTRY.iter_unpack(record.entries):
         places.setdefault((step, checksum), []).append((lane, start, count))
     return places
 
@@ -134,8 +164,8 @@ class Copies(NamedTuple):
     """The elements to drop, with their writer."""
 
 
-def find_copies(states: Sequence[State]) -> Copies:
-    """Compare the records of siblings, before a merge changes them."""
+def join_records(states: Sequence[State]) -> tuple[PushRecord, ...]:
+    """Return the records of all siblings, the earlier tries first."""
     records: dict[bytes, PushRecord] = {}
     for state in states:
         for one in state.history.pushes:
@@ -143,10 +173,15 @@ def find_copies(states: Sequence[State]) -> Copies:
             records[one.tag] = min(
                 known, one, key=lambda r: (len(r.entries), r.entries)
             )
+    ordered = sorted(records.values(), key=lambda r: (r.earlier_tries, r.tag))
+    # A merge ends the sweep that was planned for a record.
+    return tuple([replace(one, is_leaving=False) for one in ordered])
+
+
+def find_copies(states: Sequence[State]) -> Copies:
+    """Compare the records of siblings, before a merge changes them."""
     requests: dict[tuple[int, int], list[PushRecord]] = {}
-    for one in sorted(records.values(), key=lambda r: (r.earlier_tries, r.tag)):
-        # A merge ends the sweep that was planned for the record.
-        one = replace(one, is_leaving=False)
+    for one in join_records(states):
         requests.setdefault((one.process, one.number), []).append(one)
     kept: list[PushRecord] = []
     dropped: list[tuple[bytes, Place]] = []
@@ -174,7 +209,7 @@ def _keep_last(
         for mark, places in _places(record).items():
             if mark not in last:
                 last[mark] = writer, places
-                entries += [_ENTRY.pack(*mark, *place) for place in places]
+                entries += [ENTRY.pack(*mark, *place) for place in places]
                 continue
             dropped += [(writer, place) for place in places]
             last_writer, last_places = last[mark]
@@ -242,8 +277,8 @@ class _Elements:
 
 def drop_copies(joined: State, copies: Copies) -> None:
     """Apply the result of ``find_copies`` to the merged value."""
-    joined.history.pushes = copies.records
     if joined.kind.is_sequence:
+        joined.history.pushes = copies.records
         writers = {writer for writer, _ in copies.dropped}
         elements = {writer: _Elements(joined, writer) for writer in writers}
         for writer, place in copies.dropped:

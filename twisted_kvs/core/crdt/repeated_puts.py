@@ -1,0 +1,87 @@
+"""
+Lets a removal remove both copies of a field or member that two nodes have written.
+
+A node forwards ``SADD online ann``.  The primary runs it, and is cut off before it has
+answered.  The node repeats the request at the next primary::
+
+    old primary    SADD online ann    the first try
+    old primary    SREM online ann    by a client that has seen the member
+    new primary    SADD online ann    the second try
+    the partition heals: Ann is online again
+
+The removal has not seen the second addition, so by the rule of ``state.py`` that
+addition stays.  An early timestamp does not help: a removal leaves no tombstone to
+compare it with.  Nor may the merge simply drop the second try: the first may never have
+run.
+
+So a value or page has a ``PushRecord`` for each forwarded request that may still be
+repeated, as a list has.  It names the stamps of the request's writes, and has a
+checksum of their names.  If two tries of a request have the same checksum, they have
+written the same items.  A sibling that has removed or replaced an item of one try then
+counts as having removed that of the other.
+
+A record has one entry, however many items its request writes.  So a bulk load adds
+about 60 bytes to a page.  The price is that tries do not match if their nodes have
+split the pages differently.
+
+``RequestPushes.record_put`` writes the records, and ``join_states`` calls
+``drop_repeated``.  The cases are in ``tests/protocol/test_repeated_puts.py``.
+
+Rules: R22, repeated requests; R32, join.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import permutations
+from typing import NamedTuple
+
+from .cells import STAMP_BYTES, TAG_BYTES, make_tag
+from .sequences.pushes import ENTRY, OF_PUTS
+from .state import State
+
+
+class _Try(NamedTuple):
+    """The items that one try of a request has written to a value or page."""
+
+    writer: bytes
+    stamps: range
+
+    def has_written(self, entry: bytes) -> bool:
+        is_own = entry[STAMP_BYTES:TAG_BYTES] == self.writer
+        return is_own and int.from_bytes(entry[:STAMP_BYTES]) in self.stamps
+
+    def is_known_to(self, state: State) -> bool:
+        return state.history.has_seen(make_tag(self.stamps[0], self.writer))
+
+
+def drop_repeated(joined: State, siblings: Sequence[State]) -> None:
+    """Drop each write of a merged value whose other try a sibling has removed."""
+    for one, other in _twins(joined):
+        # A sibling that has seen both tries has decided about each of them.
+        judges = [
+            state
+            for state in siblings
+            if one.is_known_to(state) and not other.is_known_to(state)
+        ]
+        for name in list(joined.items) if judges else ():
+            cell = joined.cell(name)
+            kept = [entry for entry in cell.entries if not other.has_written(entry)]
+            if kept != cell.entries and not all(
+                any(map(one.has_written, state.cell(name).entries)) for state in judges
+            ):
+                cell.entries = kept
+                joined.store(name, cell)
+
+
+def _twins(state: State) -> Iterator[tuple[_Try, _Try]]:
+    """Yield each pair of tries that have written the same items, in both orders."""
+    tries: dict[tuple[int, ...], list[_Try]] = {}
+    for record in state.history.pushes:
+        for step, checksum, ending, first, count in ENTRY.iter_unpack(record.entries):
+            if ending == OF_PUTS:
+                one = _Try(record.tag[STAMP_BYTES:], range(first, first + count))
+                mark = record.process, record.number, step, checksum
+                tries.setdefault(mark, []).append(one)
+    for same in tries.values():
+        yield from permutations(same, 2)
