@@ -70,6 +70,12 @@ class FunctionTests(OneNodeCase):
         self.assertEqual(self.ask("EXEC"), [1, b"f", help_, 1])
         self.assertEqual(commits.number, before + 1)
 
+    def test_a_transaction_that_begins_with_it_takes_values(self) -> None:
+        """The first call of a step sets the limit for all values."""
+        self.ask("MULTI"), self.ask("FUNCTION", "LOAD", library("f"))
+        self.ask("SET", "k", "value"), self.ask("HSET", "h", "field", "value")
+        self.assertEqual(self.ask("EXEC"), [b"f", "OK", 1])
+
     def test_limit(self) -> None:
         """A delete makes room again, however many names there have been."""
         self.patch(catalog, "LIBRARIES_MAX", 1)
