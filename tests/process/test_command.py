@@ -25,6 +25,9 @@ class CommandTests(CommandCase):
         files = write_certificate(self.directory, trustme.CA(), *hosts)
         auth_file = self.directory / "auth"
         auth_file.write_text(secrets.token_hex())
+        secret_file = self.directory / "secret"
+        secret_file.write_text(secrets.token_hex())
+        files["KVS_SECRET_FILE"] = str(secret_file)
         urls = [HTTPS + name for name in names]
         for name, url in zip(names, urls, strict=True):
             view = {} if name == names[3] else {"K": "2", "VIEW": ",".join(names[:3])}
