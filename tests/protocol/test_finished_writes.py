@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from twisted.internet.defer import Deferred
+
 from tests.protocol.written import play
 from tests.requests.write.change_case import (
     BATCH,
@@ -23,6 +25,8 @@ from twisted_kvs.core.errors import SlowDisk
 from twisted_kvs.core.formats.protocol import PROTOCOL_MIN
 from twisted_kvs.core.messages.options import RequestOptions
 from twisted_kvs.core.messages.requests import Write
+from twisted_kvs.requests.freshness.finished_writes import FinishedWrites
+from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.sites import Sites
 from twisted_kvs.web.answers import Answers
@@ -355,6 +359,29 @@ class DistantPutTests(SitesCase):
                 PUT, (write,), node.payloads.decode(""), RequestOptions()
             )
             self.assertEqual(self.cluster.wait(answer).status, 201)
+
+    def test_a_backlog_that_outlasts_a_condition(self) -> None:
+        """With no time left for a round trip, the primary stops asking."""
+        self.spread("abb", 140, named=False, local_keys=(), delta_part_versions_max=1)
+        self.simulation.injector.cut_off(0)
+        for number in range(30):
+            self.put(str(number))
+        self.cluster.network.heal()
+        node = self.node(0)
+        self.cluster.advance(3, until=lambda: node.replication.pulls.receiving)
+        asked_at, ask = list[float](), FinishedWrites.ask
+
+        def ask_once(finished: FinishedWrites, request: KeyRequest) -> Deferred[None]:
+            self.assertNotIn(now := self.cluster.clock.seconds(), asked_at)
+            asked_at.append(now)
+            return ask(finished, request)
+
+        self.patch(FinishedWrites, "ask", ask_once)
+        write, payload = Write("k", b"1", NO_VALUE), node.payloads.decode("")
+        answer = Answers(node).change(PUT, (write,), payload, RequestOptions())
+        self.assertEqual(self.cluster.wait(answer).status, 201)
+        self.assertTrue(node.replication.pulls.receiving)
+        self.assertGreater(len(asked_at), 1)
 
     def test_the_checker_judges_a_condition(self) -> None:
         sites = Sites("abb", 140, False)

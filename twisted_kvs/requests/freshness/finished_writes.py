@@ -94,21 +94,15 @@ class FinishedWrites:
         if not any(map(self._answers, self._unsure(request))):
             self._renew()
         elif not self._was_asked(request) or (
-            self._pulls.receiving and self._left_s(request) > 0
+            self._pulls.receiving and self._plan_asking(request)[0]
         ):
             raise MustAskMembers
 
     def ask(self, request: KeyRequest) -> Deferred[None]:
         """Pull from the members, and wait briefly for their writes; never fails."""
         runtime, settings = self._runtime, self._runtime.settings
-        began, names = runtime.now(), [*filter(self._answers, self._unsure(request))]
-        # Allow two round trips: a pull that is under way comes first.
-        limit_s = settings.ask_tried_s + 2 * self._members.sites.longest_delay_s(names)
-        limit_s = min(limit_s, self._left_s(request))
-        # Leave the time to the commit if a member's answer would come too late anyway.
-        round_trip_s = self._members.sites.round_trip_s
-        names = [name for name in names if round_trip_s(name) < limit_s]
-        self._renewed_at = began
+        names, limit_s = self._plan_asking(request)
+        self._renewed_at = began = runtime.now()
 
         def end(_: object) -> None:
             self._asked_at = max(self._asked_at, began)
@@ -118,10 +112,16 @@ class FinishedWrites:
         pulled = DeferredList(self._pull(names), consumeErrors=True)
         return pulled.addTimeout(max(limit_s, 0), runtime.clock).addBoth(end)
 
-    def _left_s(self, request: KeyRequest) -> float:
-        """Return how long a request can wait, and still have time for its commit."""
-        runtime = self._runtime
-        return request.limit - 2 * runtime.settings.answer_reserve_s - runtime.now()
+    def _plan_asking(self, request: KeyRequest) -> tuple[list[Name], float]:
+        """Return the members that can answer in time, and how long to wait for them."""
+        settings, sites = self._runtime.settings, self._members.sites
+        names = [*filter(self._answers, self._unsure(request))]
+        # Allow two round trips: a pull that is under way comes first.
+        limit_s = settings.ask_tried_s + 2 * sites.longest_delay_s(names)
+        left_s = request.limit - 2 * settings.answer_reserve_s - self._runtime.now()
+        limit_s = min(limit_s, left_s)
+        # Leave the time to the commit if a member's answer would come too late anyway.
+        return [name for name in names if sites.round_trip_s(name) < limit_s], limit_s
 
     def _was_asked(self, request: KeyRequest) -> bool:
         return self._asked_at >= request.arrived_at
