@@ -6,6 +6,7 @@ from tests.protocol.second_try_case import PROXY, SecondTryCase
 from tests.selection import slow
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.versions import winner
+from twisted_kvs.requests.routing.policy import RoutingPolicy
 from twisted_kvs.simulation.world.redis_client import encode_command
 
 MANY = [str(n) for n in range(500)]
@@ -80,6 +81,54 @@ class RepeatedPutTests(SecondTryCase):
         self.lines[self.other].ask("SADD", "k", "again")
         self.heal()
         self.assert_members("again")
+
+    def write_between(self, repeated: str, removal: str, later: str) -> object:
+        """After the removal, the next primary runs a write before the second try."""
+        successor = self.names.index(self.node(PROXY).primary_order.queue()[1])
+        self.first_try(repeated)
+        self.assertEqual(self.lines[self.first].ask(*removal.split()), 1)
+        self.cluster.advance(0.5)
+        me, may_send = self.names[PROXY], RoutingPolicy.may_send
+        held = self.patch(
+            RoutingPolicy,
+            "may_send",
+            lambda policy, *args: policy.runtime.me != me and may_send(policy, *args),
+        )
+        reply = self.lines[successor].ask(*later.split())
+        held.restore()
+        self.cluster.advance(3)
+        self.assertIn(self.lines[PROXY].received(), ([0], [1]))
+        self.heal()
+        return reply
+
+    def test_an_addition_between_the_tries_stays(self) -> None:
+        """The second try replaces it, and is then more than a copy of the first."""
+        for others in ["one"], MANY:
+            self.lines[PROXY].ask("SADD", "k", *others)
+            self.assertEqual(self.write_between("SADD k a", "SREM k a", "SADD k a"), 1)
+            self.assert_members("a")
+            self.setUp()
+
+    def test_an_addition_before_a_second_store_stays(self) -> None:
+        self.lines[PROXY].ask("SADD", "source", "a")
+        reply = self.write_between("SUNIONSTORE k source", "SREM k a", "SADD k a")
+        self.assertEqual(reply, 1)
+        self.assert_members("a")
+
+    def test_an_increment_between_the_tries_keeps_the_field(self) -> None:
+        reply = self.write_between("HSET k f 1", "HDEL k f", "HINCRBY k f 5")
+        self.assertEqual(reply, 5)
+        self.assertEqual(self.everywhere("HEXISTS", "k", "f"), [1] * 4)
+
+    def test_member_that_was_written_before(self) -> None:
+        """Neither an earlier request nor an earlier step makes the tries differ."""
+        self.lines[PROXY].ask("SADD", "k", "m", "other")
+        self.cluster.advance(1)
+        self.first_try("SADD k m", "SADD k m")
+        self.lines[self.first].ask("SREM", "k", "m")
+        self.cluster.advance(6)
+        self.heal()
+        self.assert_members("other")
 
     def test_a_first_try_that_never_ran(self) -> None:
         self.lines[PROXY].ask("SADD", "k", "kept", "m")

@@ -284,8 +284,8 @@ class PagedDraft(PagedItems):
         new = list[int]()
 
         def put(page: Draft, names: list[bytes]) -> None:
-            new.append(page.put({name: items[name] for name in names}))
-            self._context.record_put(page.state, names)
+            with self._context.recording_put(page.state, names):
+                new.append(page.put({name: items[name] for name in names}))
 
         self._change(items, put)
         return sum(new)

@@ -24,6 +24,9 @@ A record has one entry, however many items its request writes.  So a bulk load a
 about 60 bytes to a page.  The price is that tries do not match if their nodes have
 split the pages differently.
 
+Nor do they match if the second try has replaced a write that is later than the first.
+No removal of the first try has seen that write, so its item must stay.
+
 ``RequestPushes.record_put`` writes the records, and ``join_states`` calls
 ``drop_repeated``.  The cases are in ``tests/protocol/test_repeated_puts.py``.
 
@@ -32,13 +35,13 @@ Rules: R22, repeated requests; R32, join.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import permutations
 from typing import NamedTuple
 
 from .cells import STAMP_BYTES, TAG_BYTES, make_tag
-from .sequences.pushes import ENTRY, OF_PUTS
-from .state import State
+from .sequences.pushes import ENTRY, OF_PUTS, RequestPushes
+from .state import PushRecord, State
 
 
 class _Try(NamedTuple):
@@ -53,6 +56,27 @@ class _Try(NamedTuple):
 
     def is_known_to(self, state: State) -> bool:
         return state.history.has_seen(make_tag(self.stamps[0], self.writer))
+
+
+def has_later_write(state: State, names: Iterable[bytes], own: RequestPushes) -> bool:
+    """Whether another request has written one of these items since the first try."""
+    if (first_us := own.first_us) is None or not state.kind.is_collection:
+        return False
+    this_try = own.process, own.number, own.earlier_tries
+    own_puts = [
+        one
+        for record in state.history.pushes
+        if (record.process, record.number, record.earlier_tries) == this_try
+        for _, one in _puts(record)
+    ]
+    for cell in [state.cell(name) for name in names if name in state.items]:
+        stamps = [share.last for share in cell.shares.values()]
+        for entry in cell.entries:
+            if not any(one.has_written(entry) for one in own_puts):
+                stamps.append(int.from_bytes(entry[:STAMP_BYTES]))
+        if max(stamps, default=0) >= first_us:
+            return True
+    return False
 
 
 def drop_repeated(joined: State, siblings: Sequence[State]) -> None:
@@ -78,10 +102,16 @@ def _twins(state: State) -> Iterator[tuple[_Try, _Try]]:
     """Yield each pair of tries that have written the same items, in both orders."""
     tries: dict[tuple[int, ...], list[_Try]] = {}
     for record in state.history.pushes:
-        for step, checksum, ending, first, count in ENTRY.iter_unpack(record.entries):
-            if ending == OF_PUTS:
-                one = _Try(record.tag[STAMP_BYTES:], range(first, first + count))
-                mark = record.process, record.number, step, checksum
-                tries.setdefault(mark, []).append(one)
+        for (step, checksum), one in _puts(record):
+            mark = record.process, record.number, step, checksum
+            tries.setdefault(mark, []).append(one)
     for same in tries.values():
         yield from permutations(same, 2)
+
+
+def _puts(record: PushRecord) -> Iterator[tuple[tuple[int, int], _Try]]:
+    """Yield the writes of items in a record, with their last step and checksum."""
+    writer = record.tag[STAMP_BYTES:]
+    for step, checksum, ending, first, count in ENTRY.iter_unpack(record.entries):
+        if ending == OF_PUTS:
+            yield (step, checksum), _Try(writer, range(first, first + count))

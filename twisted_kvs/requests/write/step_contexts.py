@@ -121,6 +121,7 @@ def _pushes_of(request: KeyRequest) -> RequestPushes | None:
         earlier_tries=attempt.repeat.count if attempt.repeat else 0,
         first_step=first_step,
         unfinished=attempt.unfinished,
+        first_us=attempt.repeat.first_us if attempt.repeat else None,
     )
 
 

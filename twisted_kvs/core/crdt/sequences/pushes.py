@@ -76,6 +76,8 @@ class RequestPushes(Struct, kw_only=True):
     """The number of this try's first step among those of the whole request."""
     unfinished: Sequence[int]
     """As in ``Attempt``."""
+    first_us: int | None = None
+    """For a second try: when the first was sent; see ``Repeat``."""
     stamp: int = 0
     """Set by the first push; see ``PushRecord.tag``."""
 
@@ -108,8 +110,14 @@ class RequestPushes(Struct, kw_only=True):
         own = PushRecord(self.process, self.number, self.earlier_tries, tag, entries)
         history.pushes = (*kept, own)
 
-    def record_put(self, step: int, state: State, names: Iterable[bytes]) -> None:
-        """Record the items that a step has just written to a collection or a page."""
+    def record_put(
+        self, step: int, state: State, names: Iterable[bytes], *, is_copy: bool
+    ) -> None:
+        """
+        Record the items that a step has just written to a collection or a page.
+
+        :param is_copy: False if the record must match that of no other try.
+        """
         tag = state.cell(next(iter(names))).entries[0][:TAG_BYTES]
         first = stamp = int.from_bytes(tag[:STAMP_BYTES])
         step, checksum = self.first_step + step, 0
@@ -117,6 +125,8 @@ class RequestPushes(Struct, kw_only=True):
         if entries and (last := ENTRY.unpack(entries[-ENTRY.size :]))[2] == OF_PUTS:
             entries, checksum, first = entries[: -ENTRY.size], last[1], last[3]
         checksum = zlib.crc32(b"\0".join(names), checksum)
+        if not is_copy:
+            checksum = zlib.crc32(tag, checksum)
         count = min(stamp - first + 1, 2**32 - 1)
         entries += ENTRY.pack(step, checksum, OF_PUTS, first, count)
         own = PushRecord(self.process, self.number, self.earlier_tries, tag, entries)
