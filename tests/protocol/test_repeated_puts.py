@@ -84,9 +84,13 @@ class RepeatedPutTests(SecondTryCase):
 
     def write_between(self, repeated: str, removal: str, later: str) -> object:
         """After the removal, the next primary runs a write before the second try."""
-        successor = self.names.index(self.node(PROXY).primary_order.queue()[1])
         self.first_try(repeated)
         self.assertEqual(self.lines[self.first].ask(*removal.split()), 1)
+        return self.before_second_try(later)[0]
+
+    def before_second_try(self, later: str) -> tuple[object, object]:
+        """Run a command at the next primary; return its reply, and the proxy's."""
+        successor = self.names.index(self.node(PROXY).primary_order.queue()[1])
         self.cluster.advance(0.5)
         me, may_send = self.names[PROXY], RoutingPolicy.may_send
         held = self.patch(
@@ -97,9 +101,33 @@ class RepeatedPutTests(SecondTryCase):
         reply = self.lines[successor].ask(*later.split())
         held.restore()
         self.cluster.advance(3)
-        self.assertIn(self.lines[PROXY].received(), ([0], [1]))
+        [repeated] = self.lines[PROXY].received()
+        self.assertIsInstance(repeated, int)
         self.heal()
-        return reply
+        return reply, repeated
+
+    def test_a_script_that_takes_its_addition_back(self) -> None:
+        """Only its first run does, so the client is told that the member is there."""
+        for undo, others in (
+            ("'SREM',KEYS[1],'a'", ["one"]),
+            ("'SREM',KEYS[1],'a'", MANY),
+            ("'DEL',KEYS[1]", ["one"]),
+            ("'SET',KEYS[1],'v'", ["one"]),
+        ):
+            self.lines[PROXY].ask("SADD", "k", "holder", *others)
+            script = f"""
+                redis.call('SADD', KEYS[1], 'a')
+                if redis.call('SISMEMBER', KEYS[1], 'holder') == 0 then return 1 end
+                redis.call({undo})
+                return 0
+            """
+            self.mute(self.first)
+            self.lines[PROXY].send("EVAL", script, 1, "k")
+            self.cluster.advance(0.02)
+            self.simulation.injector.cut_off(self.first)
+            self.assertEqual(self.before_second_try("SREM k holder"), (1, 1))
+            self.assert_members("a", absent="holder")
+            self.setUp()
 
     def test_an_addition_between_the_tries_stays(self) -> None:
         """The second try replaces it, and is then more than a copy of the first."""

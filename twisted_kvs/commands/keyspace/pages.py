@@ -300,8 +300,13 @@ class PagedDraft(PagedItems):
 
     def remove(self, names: list[bytes]) -> None:
         """Remove fields or members; ``names`` must be distinct and present."""
+
+        def remove(page: Draft, some: list[bytes]) -> None:
+            self._context.before_removal(page.state, some)
+            page.remove(some)
+
         if names:
-            self._change(names, Draft.remove, adds=False)
+            self._change(names, remove, adds=False)
 
     def remove_expired(self, names: list[bytes]) -> None:
         """

@@ -25,7 +25,9 @@ about 60 bytes to a page.  The price is that tries do not match if their nodes h
 split the pages differently.
 
 Nor do they match if the second try has replaced a write that is later than the first.
-No removal of the first try has seen that write, so its item must stay.
+No removal of the first try has seen that write, so its item must stay.  And a try
+that removes an item of its own drops its record: a script may keep that item in its
+other run, and tell its client so.
 
 ``RequestPushes.record_put`` writes the records, and ``join_states`` calls
 ``drop_repeated``.  The cases are in ``tests/protocol/test_repeated_puts.py``.
@@ -36,7 +38,7 @@ Rules: R22, repeated requests; R32, join.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import permutations
+from itertools import filterfalse, permutations
 from typing import NamedTuple
 
 from .cells import STAMP_BYTES, TAG_BYTES, make_tag
@@ -62,13 +64,7 @@ def has_later_write(state: State, names: Iterable[bytes], own: RequestPushes) ->
     """Whether another request has written one of these items since the first try."""
     if (first_us := own.first_us) is None or not state.kind.is_collection:
         return False
-    this_try = own.process, own.number, own.earlier_tries
-    own_puts = [
-        one
-        for record in state.history.pushes
-        if (record.process, record.number, record.earlier_tries) == this_try
-        for _, one in _puts(record)
-    ]
+    own_puts = _own_puts(state, own)
     for cell in [state.cell(name) for name in names if name in state.items]:
         stamps = [share.last for share in cell.shares.values()]
         for entry in cell.entries:
@@ -77,6 +73,20 @@ def has_later_write(state: State, names: Iterable[bytes], own: RequestPushes) ->
         if max(stamps, default=0) >= first_us:
             return True
     return False
+
+
+def drop_undone(state: State, names: Iterable[bytes], own: RequestPushes) -> None:
+    """Drop the record of a try that is about to remove an item which it has written."""
+    if state.kind.is_collection and (own_puts := _own_puts(state, own)):
+        entries = (entry for name in names for entry in state.cell(name).entries)
+        if any(one.has_written(entry) for entry in entries for one in own_puts):
+            history = state.history
+            history.pushes = tuple(filterfalse(own.has_made, history.pushes))
+
+
+def _own_puts(state: State, own: RequestPushes) -> list[_Try]:
+    records = filter(own.has_made, state.history.pushes)
+    return [one for record in records for _, one in _puts(record)]
 
 
 def drop_repeated(joined: State, siblings: Sequence[State]) -> None:

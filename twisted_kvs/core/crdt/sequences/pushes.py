@@ -132,6 +132,11 @@ class RequestPushes(Struct, kw_only=True):
         own = PushRecord(self.process, self.number, self.earlier_tries, tag, entries)
         state.history.pushes = (*kept, own)
 
+    def has_made(self, record: PushRecord) -> bool:
+        """Whether a record is of this try."""
+        is_twin = record.number == self.number and record.process == self.process
+        return is_twin and record.earlier_tries == self.earlier_tries
+
     def _divide(
         self, history: History, tag: bytes
     ) -> tuple[bytes, bytes, list[PushRecord]]:
