@@ -48,11 +48,12 @@ class Section(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def merged(groups: Sequence[_S]) -> _S:
-    """Merge each field by its rule; a field is null if it is null in all groups."""
+    """Merge each field by its rule; a field that no group has stays null or unset."""
     kind, fields = type(groups[0]), {}
     for name, rule in rules_of(kind).items():
-        values = [x for group in groups if (x := getattr(group, name)) is not None]
-        fields[name] = rule(values) if values else None
+        given = [getattr(group, name) for group in groups]
+        values = [x for x in given if x is not None and x is not UNSET]
+        fields[name] = rule(values) if values else given[0]
     return kind(**fields)
 
 
