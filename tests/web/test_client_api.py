@@ -192,10 +192,11 @@ class SuccessTests(ClientApiTestCase):
             self.assertEqual(self.ask("DELETE", "/kv-store/a").status, 404)
 
     def test_any_host(self) -> None:
-        """The node ignores the ``Host`` header."""
-        for host in [b"a..b", b"\xff", b"[::1]:80", b"x" * 100, b"x:y:z", b""]:
-            received = self.ask("GET", "/kv-store/get_node_details", host=host)
-            self.assertEqual(received.status, 200)
+        """An odd ``Host`` is refused only if it could be a name in public DNS."""
+        path = "/kv-store/get_node_details"
+        for host in [b"\xff", b"[::1]:80", b"x" * 100, b"x:y:z", b""]:
+            self.assertEqual(self.ask("GET", path, host=host).status, 200)
+        self.assertEqual(self.ask("GET", path, host=b"a..b").status, 403)
 
     def test_nothing_is_logged(self) -> None:
         """Neither good nor bad requests are logged."""

@@ -56,7 +56,7 @@ class DemoPortTests(SynchronousTestCase):
     def test_other_hosts(self) -> None:
         """Requests with another host name are refused, against DNS rebinding."""
         for line in ("GET /", "GET /order", "PUT /order", "GET /nodes/0/v1/keys"):
-            answer = self.ask(line, host="site.example:8085")
+            answer = self.ask(line, host="site.example.com:8085")
             self.assertIn("403 Forbidden", answer)
             self.assertIn("http://127.0.0.1", answer)
         self.assertEqual(self.demo.orders, [])
