@@ -18,6 +18,7 @@ from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.keys.validation import stored_key
 from twisted_kvs.core.replica import pending
+from twisted_kvs.core.replica.records import sealed_keys
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.metrics import WriteAges
 from twisted_kvs.requests.write import retries
@@ -114,6 +115,8 @@ class MemoryTests(SynchronousTestCase):
     def test_steady_load(self) -> None:
         """Nothing is kept for each command, key, channel or connection."""
         self.patch(pending, "CACHE_BYTES_MAX", SMALL_BYTES)
+        self.patch(sealed_keys, "BYTES_MAX", SMALL_BYTES)
+        self.patch(sealed_keys, "_MISSED_BYTES_MAX", SMALL_BYTES)
         self.patch(retries, "UNWRITTEN_BYTES_MAX", SMALL_BYTES)
         self.patch(WriteAges, "INTERVAL_S", math.inf)
         load = SteadyLoad(Path(self.mktemp()))
