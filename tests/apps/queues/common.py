@@ -55,7 +55,11 @@ def main(work, put):
         name, delay_s = line.split()
         try:
             put(name, int(delay_s))
-        except redis.ConnectionError as error:
-            # A node that loses the majority closes its connections once.
+        except Exception as error:
+            # A node that loses the majority closes its connections once.  Taskiq wraps
+            # that error in one of its own.
+            causes = error, error.__cause__
+            if not any(isinstance(one, redis.ConnectionError) for one in causes):
+                raise
             print(error, file=sys.stderr)
             put(name, int(delay_s))
