@@ -64,7 +64,7 @@ class PartitionTests(CappedCase):
         is an hour behind.
         """
         self.cluster.set_skew(self.names[2], -3600 * 10**6)
-        self.ask_other("SET", "key", "second")
+        self.client().put(self.names[2], "key", "second")
         self.evict_all()
         self.heal()
         self.assertEqual(self.ask("GET", "key"), b"second")

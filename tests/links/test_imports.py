@@ -36,7 +36,7 @@ from twisted_kvs.transfer.redis_format import as_commands
 from .import_cases import ImportCase
 
 LONG = [f"old{n}" for n in range(50)]
-"""A backup has a list of so many elements after all other keys."""
+"""A backup of 0.8.0 has a list of so many elements after all other keys."""
 LIVE = {"type": "checkpoint", "checkpoint": "c", "live": True}
 
 
@@ -47,10 +47,10 @@ class EmptyOfficeTests(ImportCase):
     def lose_office(self, **more: Any) -> list[bytes]:
         self.start(**more)
         self.order(*LONG)
-        lines = self.export_as_0_8_0()
+        *lines, end = self.export_as_0_8_0()
         self.office.restore()
         self.order("new0")
-        return lines
+        return [*sorted(lines, key=lambda line: b'"key":"orders"' in line), end]
 
     def assert_restored(self) -> None:
         self.advance(60)

@@ -80,7 +80,7 @@ MUTATIONS = (
         "the feed hides that early writes cannot be committed",
         "is_stale = self.committer.cannot_commit_acknowledged",
         "is_stale = False",
-        "tests.client.test_backup.EarlyAnswerTests.test_full_disk",
+        "tests.resp.test_early_answers.FaultTests.test_feed_on_a_full_disk",
     ),
     Mutation(
         "R55",

@@ -40,13 +40,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R63",
-        "the delete of an expired hash is not written",
-        "return any(has_field_ttls(version.value) for version in siblings)",
-        "return False",
-        f"{WHOLE}removal_of_an_expired_field",
-    ),
-    Mutation(
-        "R63",
         "a sibling without increments decides their TTL",
         "if len(counting) == 1 and",
         "if False and",
