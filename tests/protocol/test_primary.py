@@ -30,6 +30,22 @@ class FarRestartTests(SynchronousTestCase):
         order = node.primary_order.of(node.settings.site)
         self.assertEqual(order.queue()[:1], [stand_in])
 
+    def test_return_beside_a_stand_in(self) -> None:
+        """A site's only replica takes over when its stand-in has stepped down."""
+        history = "advance milliseconds=3000; kill node=n0; advance milliseconds=6000"
+        simulation = play(history, nodes=2, k=1, sites=Sites("ab", 140))
+        nodes, seen = simulation.cluster.nodes, []
+        site = nodes[simulation.names[1]].members.sites.of(simulation.names[0])
+        nodes[simulation.names[1]].replication.takeover.of(site).advance()
+        simulation.cluster.advance(1)
+        simulation.injector.start(0)
+        for _ in range(300):
+            simulation.cluster.advance(0.01)
+            orders = [nodes[name].primary_order.of(site) for name in simulation.names]
+            seen.append([order.is_primary for order in orders])
+        self.assertEqual((seen[0], seen[-1]), ([False, True], [True, False]))
+        self.assertNotIn([True, True], seen)
+
     def test_order_through_restarts(self) -> None:
         """The primary of a site moves to another site and back, in one order."""
         play_at_sites("restart_site node=n1", Sites("abbb", 20), k=1)

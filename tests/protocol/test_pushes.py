@@ -154,6 +154,16 @@ class RepeatedPushTests(SecondTryCase):
 
     def test_first_try_that_has_arrived_without_its_id(self) -> None:
         self.first_try("RPUSH q job")
+        self.repeat_after_restart()
+
+    def test_first_try_with_an_early_date_and_without_its_id(self) -> None:
+        """Only its record shows it, because the primary's clock was briefly behind."""
+        self.cluster.set_skew(self.names[self.first], -500_000)
+        self.first_try("RPUSH q job")
+        self.cluster.set_skew(self.names[self.first], 0)
+        self.repeat_after_restart()
+
+    def repeat_after_restart(self) -> None:
         self.cluster.pause(self.process(PROXY))
         self.simulation.injector.kill(self.first)
         self.simulation.injector.heal()

@@ -95,6 +95,12 @@ class RedisTests(SecondTryCase):
         self.repeat("HSET h f first", meanwhile="HSET h f second")
         self.assertEqual(self.everywhere("HGET", "h", "f"), [b"second"] * 4)
 
+    def test_field_of_a_hash_with_ttls(self) -> None:
+        """Such a hash has no records of its requests, so the dates decide."""
+        self.lines[PROXY].ask("HSET", "h", "other", 1)
+        self.lines[PROXY].ask("HEXPIRE", "h", 900, "FIELDS", 1, "other")
+        self.test_field()
+
     def test_ids_that_were_lost_in_a_restart(self) -> None:
         self.patch(Replica, "compactable", False)
         self.assertEqual(self.repeat_after_restart(), "OK")
@@ -162,6 +168,12 @@ class RedisTests(SecondTryCase):
     def test_a_second_try_that_builds_on_such_a_write(self) -> None:
         self.overtake("APPEND k a", old="GET k", new="APPEND k b")
         self.assertEqual(self.everywhere("GET", "k"), [b"ba"] * 4)
+
+    def test_a_second_try_that_copies_such_a_write(self) -> None:
+        self.lines[PROXY].ask("SET", "j", "old")
+        self.assertEqual(self.overtaken("COPY j k", old="GET k", new="SET j new"), [1])
+        self.heal()
+        self.assertEqual(self.everywhere("GET", "k"), [b"new"] * 4)
 
 
 @slow

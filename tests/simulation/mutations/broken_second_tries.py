@@ -119,14 +119,14 @@ MUTATIONS = (
         "a conditional second try is dated before what it has read",
         "state = _dating_after_reads(state, batch)",
         "pass",
-        _TESTS + "RedisTests.test_a_second_try_that_builds_on_such_a_write",
+        _TESTS + "RedisTests.test_a_second_try_that_copies_such_a_write",
     ),
     Mutation(
         "R22",
         "a second try changes a CRDT with the present time",
         "if self._dated_us is None:",
         "if True:",
-        _TESTS + "RedisTests.test_field",
+        _TESTS + "RedisTests.test_field_of_a_hash_with_ttls",
     ),
     Mutation(
         "R22",
@@ -182,13 +182,13 @@ MUTATIONS = (
         "a repeated push runs beside its first copy",
         "if is_twin and mark in _places(one):",
         "if False:",
-        _PUSHES + "test_first_try_that_has_arrived_without_its_id",
+        _PUSHES + "test_first_try_with_an_early_date_and_without_its_id",
     ),
     Mutation(
         "R42",
         "a record is swept while a repeated push may still come",
         "self._forgettable.passed_us - _REPEATS_US",
         "self._forgettable.passed_us",
-        _PUSHES + "test_first_try_that_has_arrived_without_its_id",
+        _PUSHES + "test_first_try_with_an_early_date_and_without_its_id",
     ),
 )

@@ -73,7 +73,7 @@ MUTATIONS = (
         "the primary of a site takes over without asking",
         "        if self._is_within_site():\n",
         "        if self.primary_order.site:\n            names = []\n",
-        "tests.protocol.test_primary.FarRestartTests.test_order_through_restarts",
+        "tests.protocol.test_primary.FarRestartTests.test_return_beside_a_stand_in",
     ),
     Mutation(
         "R39",
