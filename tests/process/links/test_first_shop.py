@@ -75,6 +75,7 @@ class GuideTests(ShopsCase):
             # Otherwise each change would take 30 s.
             r"> shop37.link$": r"""\g<0>; sed -i '1a "report_s": 1,' shop37.link""",
             r"localhost:6379": self.redis,
+            r"^kvs token .*": r"token=$(\g<0>)",
             r"^IPPORT=192.168.1.12.*": rf"\g<0> --redis-listen {self.other_redis}",
             r"192.168.1.11:8080": self.first,
             r"192.168.1.12:8080": self.second,
@@ -113,10 +114,10 @@ class GuideTests(ShopsCase):
         """The link works through either node, also after the first one has died."""
         add, settings, _, view, serve, *_ = self.blocks
         self.type(
-            *(add, settings, view, serve, f"n=1 at={self.redis}{WORKS}"),
-            f"n=2 at={self.other_redis}{WORKS}",
+            *(add, settings, view, serve, f"n=1 at=:$token@{self.redis}{WORKS}"),
+            f"n=2 at=:$token@{self.other_redis}{WORKS}",
             "kill -KILL %1\n",
-            f"n=3 at={self.other_redis}{WORKS}",
+            f"n=3 at=:$token@{self.other_redis}{WORKS}",
         )
 
     def test_many_shops(self) -> None:
