@@ -155,13 +155,16 @@ class SlownessTests(FailoverCase):
         self.assertEqual(writers, {self.names[self.first]})
 
     def test_a_plain_write_waits_for_a_slow_disk(self) -> None:
-        """The primary confirms that it works on it, so no other replica is asked."""
-        self.cluster.disks[self.names[self.first]].delay_s = 2.5, 2.5
+        """The primary confirms that it works on it, so it is not sent again."""
+        self.cluster.disks[self.names[self.first]].delay_s = 4.5, 4.5
+        forwarded, tries = self.node(self.first).from_peers.forwarded, []
+        answer = forwarded.answer
+        self.patch(forwarded, "answer", lambda *a: tries.append(a) or answer(*a))
         self.lines[3].send("SET", "k", "v")
         self.cluster.advance(2)
         self.assertEqual(self.lines[3].received(), [])
-        self.cluster.advance(5)
-        self.assertEqual(self.lines[3].received(), ["OK"])
+        self.cluster.advance(9)
+        self.assertEqual((self.lines[3].received(), len(tries)), (["OK"], 1))
 
     def test_a_disk_that_hangs(self) -> None:
         """The wait has a limit, even without a failover."""

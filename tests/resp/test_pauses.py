@@ -89,5 +89,5 @@ class PauseTests(FailoverCase):
         self.cluster.advance(0.1)
         self.node(PROXY).requests.routing.in_flight.refuse()
         self.cluster.advance(0.2)
-        [reply] = self.lines[PROXY].received()
-        self.assertIsInstance(reply, RefusedCommand)
+        replies = self.lines[PROXY].received()
+        self.assertEqual([type(reply) for reply in replies], [RefusedCommand])

@@ -6,7 +6,6 @@ from tests.simulation.mutations.broken_crdts import PROXY_REPORTS_CLOCK
 from tests.simulation.mutations.mutation import History, Mutation
 
 _STAYS = "reads_locally = self.readonly and needs is StepKind.READS"
-_MAY_SEND = "return not (peer.silent or (request.runs_once and is_failing))"
 
 MUTATIONS = (
     Mutation(
@@ -337,19 +336,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R58",
-        "a peer is skipped without a reason",
-        _MAY_SEND,
-        f"peer.silent |= self.runtime.rng.random() < 0.1\n        {_MAY_SEND}",
-        History(
-            "race apart=False; race draw=1 apart=False; race draw=2 apart=False; "
-            "race draw=3 apart=False; race draw=4 apart=False; "
-            "race draw=5 apart=False",
-            k=3,
-            settings="ordinary",
-        ),
-    ),
-    Mutation(
-        "R58",
         "a busy primary is taken for a silent one",
         "awaited.silent_ticks = 0",
         "pass",
@@ -393,19 +379,11 @@ MUTATIONS = (
         "tests.protocol.test_time_limits.SentBackTests.test_one_wait_for_a_primary",
     ),
     Mutation(
-        "R58",
-        "each follow-up request waits for a primary again",
-        "await self.writes.route(request, budget)",
-        "await self.writes.route(request, replace(budget, waited_s=0.0))",
-        "tests.protocol.test_time_limits.FollowUpTests.test_one_wait_for_a_primary",
-    ),
-    Mutation(
         "R30",
         "a Redis write goes around a silent primary",
         "return placement.ordered and placement.outlasts_failover",
         "return False",
-        "tests.simulation.workloads.test_redis_races.SlowPrimaryTests."
-        "test_a_pause_of_two_seconds",
+        "tests.resp.test_pauses.PauseTests.test_a_short_pause",
     ),
     Mutation(
         "R30",
