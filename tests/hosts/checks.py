@@ -15,10 +15,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tests.process.yardstick import late_s
-from twisted_kvs.core.causality import Actor, leq
+from twisted_kvs.core.causality import Actor, VersionVector, leq
 from twisted_kvs.core.gc.retired_actors import has_marker
 from twisted_kvs.core.payload import before
-from twisted_kvs.simulation.model.oracle import Write
+from twisted_kvs.simulation.model.oracle import Write, covered
 
 from .history import (
     Agreed,
@@ -214,6 +214,8 @@ class Check:
             # Its node may have lost what the marker means: then the answer names more
             # than the write comes after (R20), which cannot be seen from outside.
             return None
+        if answer.status == 404:
+            return None  # Its tombstone has a timestamp that the answer does not name.
         name, _, counter = answer.dot.rpartition(":")
         if request.ended - request.asked.at > TRY_S:
             # A second replica may have been asked.  It names all that it has of the key
@@ -309,9 +311,9 @@ class Check:
     ) -> None:
         """Check an answer without the stale mark against what its client knows."""
         key = request.asked.key
-        if self._may_be_deleted(request):
-            return
         knows = self._tokens.payload(request.asked.payload).vector
+        if self._may_be_deleted(request, knows):
+            return
         if answer.status == 404 or (shown and self._is_sure(request)):
             try:
                 dot = shown.dot if shown else None
@@ -334,14 +336,26 @@ class Check:
         if newer is not None:
             self._violated("sessions", f"shown to a client that knows {newer}", request)
 
-    def _may_be_deleted(self, request: Request) -> bool:
+    def _may_be_deleted(self, request: Request, knows: VersionVector) -> bool:
         """
         Tell whether a key may have been deleted by a request that was not answered.
 
         Then it shows nothing, or what was beaten by what that has deleted.
         """
         loose = self._known.loose.get(request.asked.key, ())
-        return any(r.asked.deletes and r.asked.at <= request.ended for r in loose)
+        deletes = [r for r in loose if r.asked.deletes and r.asked.at <= request.ended]
+        return not all(self._is_replaced(delete, knows) for delete in deletes)
+
+    def _is_replaced(self, delete: Request, knows: VersionVector) -> bool:
+        """Tell whether a known write has replaced the only tombstone of a 404."""
+        answer, asked = delete.answer, delete.asked
+        if answer is None or answer.status != 404 or asked.phase == "faults":
+            return False
+        actor, _, counter = (answer.dot or "").rpartition(":")
+        return any(
+            covered(write, knows) and write.past.get(Actor(actor), 0) >= int(counter)
+            for write in self._known.by_key.get(asked.key, ())
+        )
 
     def _skewed(self, request: Request) -> bool:
         return request.ended >= self._clocks_wrong_at
@@ -406,7 +420,7 @@ class Check:
                 if not kept and not self._on_lost_disk(wrote, write, last):
                     what = f"{write.dot} was acknowledged and is lost"
                     self._violated("durability", what, wrote, request)
-        if self._may_be_deleted(request):
+        if self._may_be_deleted(request, here):
             return
         winner = self._known.winner(key, here)
         if winner is None or answer.status != 200:

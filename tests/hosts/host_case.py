@@ -117,7 +117,12 @@ class HostCase(NodesCase):
         self.patch(asking, "token", encode_token(issued, secret.encode()))
         hosts = [f"{NETWORK}.{FIRST + number}" for number in range(self.size)]
         files = write_certificate(self.directory, trustme.CA(), *hosts, "127.0.0.1")
-        return {**files, "KVS_AUTH_FILE": str(auth_file)}
+        # The checks read payloads, which the first secret signs.
+        (secret_file := self.directory / "secret").write_text(f"default\n{token_hex()}")
+        return files | {
+            "KVS_AUTH_FILE": str(auth_file),
+            "KVS_SECRET_FILE": str(secret_file),
+        }
 
     def process(self, host: Host) -> NodeProcess:
         """Find the node on a host."""

@@ -12,6 +12,7 @@ from itertools import count
 from socket import create_connection
 from typing import Any
 
+from tests.process.asking import ask
 from tests.process.balancing import HAPROXY
 from tests.process.harness import wait_until
 from twisted_kvs.cli.admin.haproxy import TLS_CHECKS, haproxy_config
@@ -55,7 +56,7 @@ class SidesCase(HostCase):
         super()._prepare(host)
 
     def find_primary(self) -> Host | None:
-        """Return the node that all new connections reach, if there is one."""
+        """Return the primary, if all new connections reach it."""
         import redis
 
         reached = set()
@@ -63,7 +64,10 @@ class SidesCase(HostCase):
             for _ in range(6):
                 with self.balanced() as client:
                     reached.add(client.client_info()["laddr"].split(":")[0])
-        return next((host for host in self.hosts if {host.address} == reached), None)
+        host = next((one for one in self.hosts if {one.address} == reached), None)
+        # Before its first checks, the balancer sends all clients to the first node.
+        is_primary = host and ask(host.name, "GET", "/health/primary").status == 200
+        return host if is_primary else None
 
     def balanced(self) -> Any:
         import redis
