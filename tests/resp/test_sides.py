@@ -134,6 +134,29 @@ class MoveTests(CutCase):
         self.cluster.advance(10)
         self.assertFalse(line.closed)
 
+    def test_a_worker_keeps_its_connection_while_it_gets_jobs(self) -> None:
+        """Huey drops a popped job if its next command fails."""
+        worker = self.used()
+        self.cut(0)
+        for job in range(60):
+            worker.send("BRPOP", "jobs", 0)
+            self.cluster.advance(0.1)
+            self.connect(0).ask("LPUSH", "jobs", job, limit_s=5)
+            self.assertEqual(worker.answer(), [b"jobs", b"%d" % job])
+            self.assertEqual(worker.ask("HGET", "revoked", job, limit_s=5), None)
+        worker.send("BRPOP", "jobs", 0)
+        self.cluster.advance(2.5)
+        self.assertEqual((worker.closed, worker.received()), (True, []))
+
+    def test_a_pop_that_ends_during_the_close(self) -> None:
+        worker = self.used()
+        worker.ask("LPUSH", "jobs", "job")
+        self.cut(4)
+        self.cluster.disks[self.names[0]].delay_s = 2.5, 2.5
+        self.assertEqual(worker.ask("BRPOP", "jobs", 0, limit_s=6), [b"jobs", b"job"])
+        self.assertEqual(worker.ask("HGET", "revoked", "job"), None)
+        self.assertTrue(self.cluster.advance(3, until=lambda: worker.closed))
+
     def count_until_closed(self, line: SimulatedRedisClient) -> tuple[int, int]:
         """Send pipelines of three INCR; return how many were sent, and answered."""
         sent = answered = 0

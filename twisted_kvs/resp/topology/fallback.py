@@ -72,7 +72,7 @@ class Fallback:
         self._begin(None)
 
     def _begin(self, since: float | None) -> None:
-        self._since, self._has_moved = since, False
+        self._since = since
         self._hosts: LruCache[str, _Host] = LruCache(ASKERS_MAX, size=lambda *_: 1)
         self._asked_at: LruCache[int, float] = LruCache(ASKERS_MAX, size=lambda *_: 1)
 
@@ -81,16 +81,12 @@ class Fallback:
             self._begin(since)
         return since
 
-    def take_move(self) -> float | None:
-        """
-        Once in a partition, return a time: the connections that were opened before it
-        must close now.  Otherwise return None.
-        """
+    def moves_before(self) -> float | None:
+        """Return a time if the connections that were opened before it must close."""
         since = self._rivalled_since()
-        if since is None or self._has_moved:
+        if since is None or self._node.runtime.now() < since + MOVE_AFTER_S:
             return None
-        self._has_moved = self._node.runtime.now() >= since + MOVE_AFTER_S
-        return since + MOVE_AFTER_S if self._has_moved else None
+        return since + MOVE_AFTER_S
 
     def turns_away(self, client: int, address: str) -> bool:
         """
