@@ -107,7 +107,7 @@ class ConsoleTests(OneNodeCase):
         self.shows("#report", "LOLWUT2")
         self.log_in("read", prefix="cart/")
         self.assertEqual(self.type_in("GET cart/7"), "(nil)")
-        for line in f"LLEN {keys[1]}", "SET cart/7 1", "KEYS *", "SLOWLOG GET":
+        for line in f"LLEN {keys[1]}", "SET cart/7 1", "KEYS *", "CLIENT KILL ID 1":
             self.assertIn("NOPERM", self.type_in(line))
         self.browser.click("Slow log")
         self.shows("#report", "or the token lacks")
