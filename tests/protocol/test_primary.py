@@ -36,6 +36,7 @@ class FarRestartTests(SynchronousTestCase):
         simulation = play(history, nodes=2, k=1, sites=Sites("ab", 140))
         nodes, seen = simulation.cluster.nodes, []
         site = nodes[simulation.names[1]].members.sites.of(simulation.names[0])
+        assert site
         nodes[simulation.names[1]].replication.takeover.of(site).advance()
         simulation.cluster.advance(1)
         simulation.injector.start(0)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import NoReturn
+from typing import Any, NoReturn
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
@@ -159,7 +159,12 @@ class SlownessTests(FailoverCase):
         self.cluster.disks[self.names[self.first]].delay_s = 4.5, 4.5
         forwarded, tries = self.node(self.first).from_peers.forwarded, []
         answer = forwarded.answer
-        self.patch(forwarded, "answer", lambda *a: tries.append(a) or answer(*a))
+
+        def counting(*args: Any) -> Any:
+            tries.append(args)
+            return answer(*args)
+
+        self.patch(forwarded, "answer", counting)
         self.lines[3].send("SET", "k", "v")
         self.cluster.advance(2)
         self.assertEqual(self.lines[3].received(), [])

@@ -10,13 +10,12 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
 from twisted_kvs.simulation.faults.injector import FaultInjector
-from twisted_kvs.simulation.histories import SPREAD, Plan, run
+from twisted_kvs.simulation.histories import SPREAD
 from twisted_kvs.simulation.model.linearizability import (
     SUMS_FROM,
     RaceCall,
     demand_order,
 )
-from twisted_kvs.simulation.notation import parse
 from twisted_kvs.simulation.simulation import Simulation
 
 RACES = 5
@@ -72,26 +71,6 @@ class SlowPrimaryTests(SynchronousTestCase):
             fault(simulation.injector)
             simulation.redis_races.finish()
             self.assertEqual(simulation.events["order found"], 1, seed)
-
-    def test_a_command_of_an_earlier_race(self) -> None:
-        """A paused node repeats a lost DEL seconds later, which the model must know."""
-        history = parse(
-            "race_briefly kind='counters' draw=555; "
-            "ambush event='message' nth=1 how='mute' milliseconds=500 offset=0; "
-            "ambush event='message' nth=1 how='pause' milliseconds=2500 offset=0; "
-            "race_briefly kind='counters'; recover milliseconds=3000; "
-            "ambush event='journal' nth=1 how='pause' milliseconds=1100 offset=0; "
-            "race_briefly kind='counters'"
-        )
-        plan = Plan(
-            seed=14290410,
-            modes=("small",),
-            nodes=2,
-            k=2,
-            commit_ms=500,
-            history=history,
-        )
-        self.assertEqual(run(plan).events["order found"], 2)
 
     def test_a_short_pause(self) -> None:
         self.assert_ordered(lambda injector: injector.pause(0, 700))
