@@ -61,8 +61,8 @@ MUTATIONS = (
     Mutation(
         "R23",
         "a fallback side closes the connections of clients that have come back",
-        "if connection.client.began >= opened_before:",
-        "if False:",
+        "if connection.client.began < opened_before:",
+        "if True:",
         f"{_MOVES}.test_a_late_first_client_stays",
     ),
     Mutation(
