@@ -268,6 +268,7 @@ class SecuredTests(LauncherCase):
             auth = self.directory / lines
             auth.write_text("\n".join(32 * letter for letter in lines))
             settings = {"KVS_GROUPS": "2", "KVS_AUTH_FILE": str(auth)}
+            settings["KVS_SECRET"] = "hidden"
             self.node(name, K="2", VIEW=",".join(names), **settings).start()  # type: ignore[arg-type] # only settings
         for name in names:
             wait_ready(self.named(name))
