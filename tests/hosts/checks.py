@@ -347,7 +347,10 @@ class Check:
         return not all(self._is_replaced(delete, knows) for delete in deletes)
 
     def _is_replaced(self, delete: Request, knows: VersionVector) -> bool:
-        """Tell whether a known write has replaced the only tombstone of a 404."""
+        """
+        Return whether the reader knows a write that has replaced the tombstone of a
+        DELETE which got 404.  During faults, a retry may have left a second tombstone.
+        """
         answer, asked = delete.answer, delete.asked
         if answer is None or answer.status != 404 or asked.phase == "faults":
             return False
