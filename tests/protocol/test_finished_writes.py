@@ -287,6 +287,16 @@ class FinishedPutTests(BothPortsCase):
         self.assertRaises(SlowDisk, self.ask, 0, PUT, Write("k", b"2", (etag,)))
         self.assertLess(self.cluster.clock.seconds() - began, 1)
 
+    def test_a_stop_waits_for_a_condition_that_asks_the_members(self) -> None:
+        self.simulation.injector.cut_off(1)
+        self.cluster.advance(0.5)
+        node, write = self.node(0), Write("k", b"1", NO_VALUE)
+        answer = Answers(node).change(PUT, (write,), node.payloads.decode(""))
+        self.cluster.advance(0.002)
+        self.assertNoResult(answer)
+        self.cluster.wait(node.stop(), limit_s=2)
+        self.assertEqual(self.successResultOf(answer).status, 201)
+
     def test_a_silent_primary_delays_one_put(self) -> None:
         self.simulation.injector.cut_off(0)
         first, *others = [self.took_s(1, Write("k", b"1")) for _ in range(5)]
