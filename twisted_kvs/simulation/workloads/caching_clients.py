@@ -3,8 +3,8 @@ Redis clients that cache keys until their node invalidates them.
 
 They stay while the next operations of a history write and inject faults.  A cached
 value must be invalidated once the replica that serves the feed shows another value.  A
-proxy may use any replica, so its clients must be told once all replicas show another
-value.
+proxy may use any replica, and so may a replica that cannot store writes.  Their clients
+must be told once all replicas show another value.
 
 Rules: R25, staleness; R51, client-side caching.
 """
@@ -150,7 +150,8 @@ class CachingClients:
         self._testbed.deliver(cache.process, write)
 
     def _obsolete_keys(self, cache: _Cache) -> list[str]:
-        serves = cache.process.node.replication.standing.serves
+        node = cache.process.node
+        serves = node.replication.standing.serves and not node.committer.falls_behind
         copies = [cache.process] if serves else self._cluster.processes
         copies = [one for one in copies if one.node.members.is_replica]
         return [
