@@ -67,7 +67,9 @@ def _collection_parts(
     state, reader = State.of(head.value or b""), context.state
     path, offset, kind = "", 0, state.kind.value
     while True:
-        tree = PageTree(head.key, state, reader.siblings, reader.rows)
+        tree = PageTree(
+            head.key, state, reader.values.reading(reader.siblings), reader.rows
+        )
         # Try to fit all items into one line, which an import writes atomically.
         is_small = tree.paging.size <= BYTES_MAX or tree.paging.is_rough
         may_be_whole = not path and tree.paging.count <= ITEMS_MAX and is_small

@@ -22,20 +22,13 @@ class LruCache(Generic[K, V]):
     every entry that was not used since the last swap is dropped.
     """
 
-    def __init__(
-        self,
-        bytes_max: int,
-        *,
-        size: Callable[[K, V], int],
-        large: LruCache[K, V] | None = None,
-    ) -> None:
+    def __init__(self, bytes_max: int, *, size: Callable[[K, V], int]) -> None:
         """
         :param bytes_max: limit for the size of all entries together.
         :param size: returns about how many bytes an entry takes.
-        :param large: takes the entries that are too large for this cache.
         """
         self._half_bytes = bytes_max // 2
-        self._size, self._large = size, large
+        self._size = size
         self.clear()
 
     def clear(self) -> None:
@@ -43,24 +36,18 @@ class LruCache(Generic[K, V]):
         self._old: dict[K, tuple[V, int]] = {}
         """The entries from before the last swap, each value with its size in bytes."""
         self._young_bytes = 0
-        if self._large is not None:
-            self._large.clear()
 
     def get(self, key: K) -> V | None:
         entry = self._young.get(key)
         if entry is None:
             entry = self._old.get(key)
             if entry is None:
-                return None if self._large is None else self._large.get(key)
+                return None
             self.put(key, entry[0])
         return entry[0]
 
     def pop(self, key: K) -> V | None:
-        """
-        Remove a key and return its value; None if it is absent or was in ``large``.
-        """
-        if self._large is not None:
-            self._large.pop(key)
+        """Remove a key and return its value; None if it is absent."""
         entry = self._old.pop(key, None)
         if key in self._young:
             entry = self._young.pop(key)
@@ -69,8 +56,6 @@ class LruCache(Generic[K, V]):
 
     def discard(self, keys: Collection[K]) -> None:
         """Remove many keys, in less time than ``pop`` takes for each."""
-        if self._large is not None:
-            self._large.discard(keys)
         for key in self._old.keys() & keys:
             del self._old[key]
         for key in self._young.keys() & keys:
@@ -81,22 +66,15 @@ class LruCache(Generic[K, V]):
         return [k for k in keys if k not in self._young and self.get(k) is None]
 
     def put(self, key: K, value: V) -> None:
-        """
-        Cache a value.  A value of more than half the limit goes to ``large``, if there
-        is such a cache.
-        """
+        """Cache a value, unless it has more than half the limit."""
         size = self._size(key, value)
         if size > self._half_bytes:
             # Remove the key's earlier value, which ``get`` would otherwise return.
             self.pop(key)
-            if self._large is not None:
-                self._large.put(key, value)
             return
         previous = self._young.get(key)
         if previous is not None:
             self._young_bytes -= previous[1]
-        elif self._large is not None:
-            self._large.pop(key)
         self._young_bytes += size
         if self._young_bytes > self._half_bytes:
             self._old, self._young, self._young_bytes = self._young, {}, size

@@ -22,20 +22,22 @@ from typing import Annotated, BinaryIO, NamedTuple, TypeAlias
 import msgspec
 
 from .errors import TooLarge, ValueDamaged
+from .unread import START_BYTES, AnyValue, Unread
 
 VALUE_BYTES_MAX = 16 * 2**20
 """Limit for the content of one value.  An option can lower it for clients."""
 STORED_BYTES_MAX = VALUE_BYTES_MAX + 128
 """Limit of the protocol for one value with its quotes or its media type."""
 
-UNREAD = b"null"
-"""Placeholder for a value that was not read from disk, because only keys are listed."""
+NOT_SENT = b"null"
+"""In a message between nodes: stands for a value that the receiver has already."""
 
 JSON = "application/json"
 TEXT = "text/plain; charset=utf-8"
 OCTETS = "application/octet-stream"
 MEDIA_TYPE_MAX = 100
 """Limit for the characters in the media type of a binary value."""
+assert START_BYTES >= MEDIA_TYPE_MAX + 2
 _BINARY = b"\0"
 """Begins a binary value and ends its media type.  JSON text never contains this
 byte."""
@@ -73,9 +75,9 @@ class Binary(NamedTuple):
     content: bytes
 
 
-def merges(value: bytes | None) -> bool:
+def merges(value: AnyValue | None) -> bool:
     """Return whether a stored value is a CRDT, whose siblings merge."""
-    return value is not None and value[:1] == CRDT
+    return value is not None and value.startswith(CRDT)
 
 
 def pack(binary: Binary) -> bytes:
@@ -100,7 +102,7 @@ def unpack(value: bytes) -> Binary | None:
     return Binary(media_type.decode(), value[len(media_type) + 2 :])
 
 
-def shown_bytes(value: bytes | None) -> int:
+def shown_bytes(value: AnyValue | None) -> int:
     """Estimate the bytes of a stored value in a JSON response, binary in base64."""
     if value is None:
         return 0
@@ -193,6 +195,25 @@ def from_stored(value: bytes) -> bytes:
         return _text_of(value).encode() if b"\\" in value else value[1:-1]
     binary = unpack(value)
     return value if binary is None else binary.content
+
+
+def is_text(value: AnyValue) -> bool:
+    """Return whether a stored value is a JSON string."""
+    return value.startswith(b'"')
+
+
+def content_length(value: AnyValue) -> int | None:
+    """
+    Return the length of ``from_stored(value)``; None for an unread text, whose escapes
+    are unknown.
+    """
+    if not isinstance(value, Unread):
+        is_bare = is_text(value) and b"\\" not in value
+        return len(value) - 2 if is_bare else len(content_view(value))
+    if value.startswith(_BINARY):
+        end = value.start.find(_BINARY, 1)
+        return len(value) - end - 1 if end > 0 else None
+    return None if is_text(value) else len(value)
 
 
 def is_binary(value: bytes) -> bool:

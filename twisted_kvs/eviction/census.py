@@ -16,7 +16,6 @@ from collections.abc import Iterator
 
 from attrs import define
 
-from twisted_kvs.core.crdt.field_ttls import key_expiry
 from twisted_kvs.core.gc.usage import readable_bytes, value_bytes
 from twisted_kvs.core.keys.rows import head_of
 from twisted_kvs.core.replica.replica import Replica
@@ -93,8 +92,8 @@ class Census:
         """Count the writes that are not durable yet, which the scan may miss."""
         antichains, wall_us = self._replica.antichains, self._runtime.wall_us()
         for key in antichains.pending_keys():
-            growth = readable_bytes(antichains.outline(key), wall_us)
-            growth -= readable_bytes(antichains.outline(key, durable=True), wall_us)
+            growth = readable_bytes(antichains.applied(key), wall_us)
+            growth -= readable_bytes(antichains.durable(key), wall_us)
             if growth > 0:
                 self._add(count, head_of(key), growth)
 
@@ -136,10 +135,11 @@ class Census:
 
     def _add(self, count: Count, key: str, size: int) -> None:
         """Count bytes of a key or of its rows, unless the key has no value."""
-        siblings = self._replica.antichains.outline(key)
-        if (shown := visible(siblings, wall_us=self._runtime.wall_us())) is None:
+        siblings = self._replica.antichains.applied(key)
+        values, wall_us = self._replica.antichains.values, self._runtime.wall_us()
+        if (shown := visible(siblings, wall_us=wall_us, load=values.load)) is None:
             return
         if not self._victims.is_evictable(key):
             count.spared += size
-        elif not key_expiry(shown.value, shown.expires):
+        elif not values.key_expiry(shown):
             count.without_ttl += size

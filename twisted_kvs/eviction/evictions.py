@@ -79,11 +79,13 @@ class Evictions:
         if not (keys and self.can_evict):
             return []
         replica, committer = self._replica, self._committer
-        self._linked_keys.refresh(replica.antichains)
+        self._linked_keys.refresh(antichains := replica.antichains)
         shown = [
             version
             for key, ts in keys.items()
-            if (version := visible(replica.antichains.applied(key)))
+            if (
+                version := visible(antichains.applied(key), load=antichains.values.load)
+            )
             if version.ts <= ts and self._victims.may_take(version)
         ]
         stable = self._compactor.stable if replica.holds_all else EMPTY

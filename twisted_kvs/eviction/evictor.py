@@ -44,8 +44,9 @@ from twisted_kvs.core.crdt.sequences.lanes import lanes_of
 from twisted_kvs.core.errors import CapReached, Overloaded, StorageFull
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.settings import MIB
+from twisted_kvs.core.unread import Unread
 from twisted_kvs.core.values import EMPTIED, merges
-from twisted_kvs.core.versions import Version
+from twisted_kvs.core.versions import Outline
 from twisted_kvs.metrics import Metric, counter, gauge
 from twisted_kvs.replication.compaction.absence import AbsenceCompaction
 from twisted_kvs.replication.compaction.compactor import Compactor
@@ -207,7 +208,7 @@ class Evictor:
         cap before the writes are committed.
         """
         for key, _, _ in writes if self._has_cap else ():
-            if any(map(has_rows, self._replica.antichains.outline(key))):
+            if any(map(has_rows, self._replica.antichains.applied(key))):
                 self._rows.changed(key)
 
     def keep_pace(self) -> None:
@@ -368,12 +369,14 @@ class Evictor:
             self._log.warn("this node refuses writes: {why}", why=why)
 
 
-def has_rows(version: Version) -> bool:
-    """Whether a version is a list or stream with rows, or has pages."""
+def has_rows(version: Outline) -> bool:
+    """Whether a version has pages, or is a list or stream that may have rows."""
     value = version.value
     if is_paged(value):
         return True
     if value is None or not (merges(value) and kind_of(value).is_sequence):
         return False
+    if isinstance(value, Unread):
+        return True
     items = content_of(value).items
     return bool(lanes_of(items) or cursors_of(items))

@@ -20,7 +20,6 @@ from twisted_kvs.core.gc.usage import readable_bytes, value_bytes
 from twisted_kvs.core.keys.rows import head_of, rows_of, rows_with_prefix
 from twisted_kvs.core.messages.quotas import Holding
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.core.versions import visible
 from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.api import VersionSummary, is_full, limit_to_one_query
 from twisted_kvs.storage.sqlite.store import SqliteStorage
@@ -46,8 +45,8 @@ class Holdings:
         """Return the growth by writes that are not durable, which a scan may miss."""
         antichains, wall_us = self._replica.antichains, self._runtime.wall_us()
         growths = [
-            readable_bytes(antichains.outline(key), wall_us)
-            - readable_bytes(antichains.outline(key, durable=True), wall_us)
+            readable_bytes(antichains.applied(key), wall_us)
+            - readable_bytes(antichains.durable(key), wall_us)
             for key in antichains.pending_keys()
             if head_of(key) in holding
         ]
@@ -80,7 +79,7 @@ class Holdings:
             first = found[-1].key + "\0"
 
     def _stored_bytes(self, found: list[VersionSummary]) -> int:
-        wall_us, outline = self._runtime.wall_us(), self._replica.antichains.outline
+        wall_us, replica = self._runtime.wall_us(), self._replica
         size, rows = 0, dict[str, int]()
         # Of several siblings, only one counts.
         for key, version in {one.key: one for one in found}.items():
@@ -89,5 +88,9 @@ class Holdings:
             elif not 0 < version.expires <= wall_us:
                 size += value_bytes(key, version.length)
         # The rows of a deleted or expired value stay for a while.
-        shown = [head for head in rows if visible(outline(head), wall_us=wall_us)]
+        shown = [
+            head
+            for head in rows
+            if replica.shows_value(replica.antichains.applied(head), wall_us=wall_us)
+        ]
         return size + sum(rows[head] for head in shown)

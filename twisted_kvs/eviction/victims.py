@@ -24,12 +24,11 @@ from collections.abc import Iterator
 from attrs import define
 
 from twisted_kvs.core.causality import Actor
-from twisted_kvs.core.crdt.field_ttls import key_expiry
 from twisted_kvs.core.keys.rows import RECEIPTS, ROWS, head_of, is_internal, outside
 from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.replica.records.recent_reads import RecentReads
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.core.versions import Version, visible
+from twisted_kvs.core.versions import Outline, visible
 from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.api import (
     END,
@@ -95,9 +94,12 @@ class Victims:
         if self._pool is not None:
             self._pool.add(unused)
 
-    def may_take(self, version: Version) -> bool:
+    def may_take(self, version: Outline) -> bool:
         """Whether the policy may evict a stored value, by the TTL of its key."""
-        return self.allows(version.key, key_expiry(version.value, version.expires))
+        values = self._replica.antichains.values
+        return self.allows(
+            version.key, self._is_volatile and values.key_expiry(version)
+        )
 
     def allows(self, key: str, expires: int) -> bool:
         """Whether the policy may evict a key whose value has this expiry."""
@@ -118,12 +120,15 @@ class Victims:
         """Skip the hashes that were proposed only because their fields expire."""
         if not self._is_volatile:
             return proposed
-        applied = self._replica.antichains.applied
+        applied, values = (
+            self._replica.antichains.applied,
+            self._replica.antichains.values,
+        )
         kept = [
             version
             for version in proposed
-            if not (shown := visible(applied(version.key)))
-            or key_expiry(shown.value, shown.expires)
+            if not (shown := visible(applied(version.key), load=values.load))
+            or values.key_expiry(shown)
         ]
         # The scan has subtracted one from ``_skipped`` for each of these hashes.  Count
         # them as skipped instead.
@@ -134,13 +139,16 @@ class Victims:
         """Yield about how much disk all candidates take, a query at a time."""
         yield from map(_disk_bytes, self._scan_once())
         first, applied = ROWS, self._replica.antichains.applied
+        load = self._replica.antichains.values.load
         while first < RECEIPTS and (
             found := limit_to_one_query(self._storage.by_key(first))
         ):
             rows = [one for one in found if one.key < RECEIPTS]
             first = found[-1].key + "\0"
             heads = {head_of(one.key) for one in rows}
-            shown = filter(None, map(visible, map(applied, sorted(heads))))
+            shown = filter(
+                None, (visible(applied(key), load=load) for key in sorted(heads))
+            )
             evictable = {v.key for v in shown if self.may_take(v)}
             yield _disk_bytes([one for one in rows if head_of(one.key) in evictable])
 

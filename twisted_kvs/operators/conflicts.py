@@ -13,7 +13,7 @@ R47, pages.
 from __future__ import annotations
 
 import math
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Iterable, Iterator
 from functools import partial
 from itertools import groupby
@@ -25,6 +25,7 @@ from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.sites import ANSWER_TRIPS
+from twisted_kvs.core import unread
 from twisted_kvs.core.causality import Name, VersionVector, actor_name
 from twisted_kvs.core.crdt.cells import STAMP_BYTES, TAG_BYTES
 from twisted_kvs.core.crdt.contents import content_of, is_paged, kind_of
@@ -35,13 +36,13 @@ from twisted_kvs.core.keys.rows import head_of, is_internal
 from twisted_kvs.core.messages.losses import BYTES_MAX, AskLosses, Loss, Losses, newest
 from twisted_kvs.core.pages.paths import following, pages_of
 from twisted_kvs.core.pages.tree import PageTree
-from twisted_kvs.core.queries.losers import ITEMS, lost_items, lost_versions
+from twisted_kvs.core.queries.losers import ITEMS, lost_items, lost_versions, may_load
 from twisted_kvs.core.replica.crdt_editor import process_of, writer_of
+from twisted_kvs.core.replica.long_values import without_long_values
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
-from twisted_kvs.core.unread import may_be_equal
 from twisted_kvs.core.values import DAMAGED, merges
-from twisted_kvs.core.versions import Antichain, winner
+from twisted_kvs.core.versions import Outlines, Version, unread_bytes, winner
 from twisted_kvs.replication.messaging.answerers import Answerers
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.runtime.environment import Runtime
@@ -53,8 +54,8 @@ UNITS_MAX, SCANNED_MAX = 100, 200
 """Limits for the units of work in a slice, and for the versions that one unit of a scan
 reads.  Any other unit examines one key or page."""
 QUEUED_MAX = 2000
-"""Limit for the queued keys, whose values stay in memory.  A commit examines any excess
-at once, with three units of work for each key."""
+"""Limit for the queued keys, whose short values stay in memory.  A commit examines any
+excess at once, with three units of work for each key."""
 ASK_S = 0.6
 """How long a member may take to answer; clients give up on a node after a second."""
 LOG_AFTER_S, LOG_EVERY_S = 5.0, 60.0
@@ -83,25 +84,41 @@ class Conflicts:
         self._slices.clock = self._runtime.clock
         self._conflicts, self._added, self._added_bytes = Losses([]), list[Loss](), 0
         self._logged, self._logged_at, self._log_at = set[Loss](), -math.inf, math.inf
+        self._queued_bytes = 0
+        """The long values that were queued since the queue was last empty."""
         self._origins: dict[bytes, str] = {}
 
     def committed(self, commit: Commit) -> None:
         """Queue the keys that a durable commit has left with several siblings."""
         queue = self._queue
-        if queue and not commit.lone:
-            # Examine the removed siblings now: they are gone before a scan reaches
-            # them.  Equal values are no conflict, and unread ones cannot be compared.
+        if not queue:
+            self._queued_bytes = 0
+        elif not commit.lone:
+            # Queue the removed siblings: they are gone before a scan reaches them.
             for key, removed in groupby(commit.removed, lambda one: one.key):
-                if not may_be_equal(siblings := tuple(removed)):
-                    queue.append(self._examine(key, siblings))
+                self._enqueue(key, tuple(removed))
         if covered := commit.validate and commit.validate.covered:
             queue.appendleft(self._scan(covered, self._replica.durable.vv))
         for key, siblings in commit.contested.items():
-            queue.append(self._examine(key, siblings))
+            self._enqueue(key, siblings)
         for _ in range(3 * (len(queue) - QUEUED_MAX)):
             self._work_once()
         if queue and not (self._slices.running or self._is_stopped):
             self._slices.start(WAIT_S, now=False)
+
+    def _enqueue(self, key: str, siblings: Outlines) -> None:
+        """
+        Queue siblings.  Keep some long values, in case the next write replaces them
+        before they are examined.
+        """
+        if len(siblings) < 2:
+            return
+        if may_load(siblings) and self._queued_bytes <= unread.LOADED_BYTES_MAX:
+            self._queued_bytes += unread_bytes(without_long_values(siblings))
+            siblings = self._replica.antichains.values.whole(siblings)
+        else:
+            siblings = without_long_values(siblings)
+        self._queue.append(self._examine(key, siblings))
 
     def beat(self) -> None:
         """Log the new conflicts if it is time."""
@@ -198,21 +215,35 @@ class Conflicts:
         at: Cursor | None = START
         while at is not None:
             keys, at = storage.contested(done, upto, at, examined_max=SCANNED_MAX)
-            counts = Counter([one.key for one in antichains.durable_versions(keys)])
+            antichains.prepare(keys)
+            contested = [key for key in keys if len(antichains.durable(key)) > 1]
             yield ()
-            for key in [key for key, count in counts.items() if count > 1]:
+            for key in contested:
                 yield from self._examine(key, antichains.durable(key))
 
-    def _examine(self, key: str, siblings: Antichain) -> _Work:
-        if len(siblings) < 2 or DAMAGED in (values := [one.value for one in siblings]):
+    def _examine(self, key: str, siblings: Outlines) -> _Work:
+        if len(siblings) < 2 or any(one.value == DAMAGED for one in siblings):
             return
         if key.startswith(pages := pages_of(head_of(key), b"")):
             yield from self._walk(head_of(key), key[len(pages) + 2 * TAG_BYTES :])
-        if is_internal(key) or not (won := winner(siblings)):
+        if is_internal(key):
             return
-        yield lost_versions(siblings, won)
+        antichains = self._replica.antichains
+        load = antichains.values.load
+        if may_load(siblings):
+            stored = {one.dot for one in antichains.durable(key)}
+            if not all(isinstance(v, Version) or v.dot in stored for v in siblings):
+                return
+            siblings = antichains.values.whole(siblings)
+        values = [one.value for one in siblings if isinstance(one, Version)]
+        if DAMAGED in values or not (shown := winner(siblings, load)):
+            return
+        yield lost_versions(siblings, shown, load)
+        if not merges(shown.value):
+            return
+        won = load(shown)
         kind = kind_of(won.value or b"")
-        if not (merges(won.value) and (kind.is_string or kind in ITEMS)):
+        if not (kind.is_string or kind in ITEMS):
             return
         if not is_paged(won.value):
             yield lost_items(key, State.of(won.value), partial(self._origin, siblings))
@@ -226,16 +257,17 @@ class Conflicts:
         of the conflict may have split the page at that path.
         """
         antichains, path = self._replica.antichains, under
-        while (shown := winner(antichains.durable(key))) and is_paged(shown.value):
+        durable = antichains.values.reading(antichains.durable)
+        while (shown := winner(durable(key))) and is_paged(shown.value):
             if (head := State.of(shown.value)).kind not in ITEMS:
                 return
-            tree = PageTree(key, head, antichains.durable, antichains.durable_rows)
+            tree = PageTree(key, head, durable, antichains.durable_rows)
             path, page = next(tree.leaves(path, under))
             yield lost_items(key, page, partial(self._origin, ()))
             if not ((path := following(path)) and path.startswith(under)):
                 return
 
-    def _origin(self, siblings: Antichain, entry: bytes) -> str:
+    def _origin(self, siblings: Outlines, entry: bytes) -> str:
         """
         Return the node that wrote an item of a CRDT, by its entry; empty if unknown.
         """

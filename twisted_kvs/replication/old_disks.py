@@ -21,7 +21,7 @@ from twisted_kvs.core.pages.paths import is_page
 from twisted_kvs.core.replica.operations.origins import forgotten_deletes, note
 from twisted_kvs.core.replica.records.writers import Writer, Writers
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.core.versions import Version
+from twisted_kvs.core.versions import Outline, Version
 from twisted_kvs.runtime.environment import NEVER, Runtime
 from twisted_kvs.storage.committer import Committer
 
@@ -58,7 +58,7 @@ class OldDisks:
             )
         return not self._has_caught_up
 
-    def _was_found(self, version: Version) -> bool:
+    def _was_found(self, version: Outline) -> bool:
         """Whether a version was in the store at the start, or in the journal."""
         return covers(self._found, version.dot) or (
             version.origin == self._members.me

@@ -56,7 +56,7 @@ from twisted_kvs.core.replica.records.executed import (
 from twisted_kvs.core.replica.records.writers import Writers
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.values import merges
-from twisted_kvs.core.versions import Version
+from twisted_kvs.core.versions import Outline
 from twisted_kvs.runtime.environment import Runtime
 
 from .request import KeyRequest
@@ -169,7 +169,7 @@ class SecondTries:
         replica, repeat = self._replica, request.options.attempt.repeat
         if repeat is None:
             return False
-        versions = [v for key in request.keys for v in replica.antichains.outline(key)]
+        versions = [v for key in request.keys for v in replica.antichains.applied(key)]
         spared = () if request.conditional else self._spared(request, request.keys)
         if any(merges(one.value) and one.dot in spared for one in versions):
             return True
@@ -186,7 +186,7 @@ class SecondTries:
         if request.options.attempt.repeat is None:
             return replica.has(request.keys)
         spared = self._spared(request, request.keys)
-        versions = replica.antichains.durable_versions(request.keys)
+        versions = [v for key in request.keys for v in replica.antichains.durable(key)]
         return join(replica.durable.floor, *pasts_without(versions, spared))
 
     def dating(self, request: KeyRequest, first_us: int, keys: Iterable[str]) -> Dating:
@@ -211,13 +211,13 @@ class SecondTries:
         return [
             version.dot
             for key in keys
-            for version in replica.antichains.outline(key)
+            for version in replica.antichains.applied(key)
             if version.ts > repeat.first_us and not covers(seen, version.dot)
             if not (lacks_first and leq(version.past, replica.applied_vv))
             or self._is_later(version, request)
         ]
 
-    def _is_later(self, version: Version, request: KeyRequest) -> bool:
+    def _is_later(self, version: Outline, request: KeyRequest) -> bool:
         """Whether this node has made a plain version after the first try was sent."""
         runtime, sent_at = self._runtime, request.unanswered_at
         # A CRDT still has the older items, which a DEL or SET must remove.

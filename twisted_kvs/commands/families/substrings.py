@@ -63,7 +63,8 @@ def span(first: int, last: int, length: int) -> range:
 
 def strlen(keyspace: Keyspace, args: Args) -> Reply:
     """STRLEN: return the length of a string value."""
-    return len(StringParts(keyspace, args.key()).content)
+    length = keyspace.unread_length(key := args.key())
+    return len(StringParts(keyspace, key).content) if length is None else length
 
 
 def getrange(keyspace: Keyspace, args: Args) -> Reply:

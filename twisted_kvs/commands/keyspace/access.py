@@ -44,7 +44,7 @@ from twisted_kvs.core.keys.databases import in_words
 from twisted_kvs.core.keys.link_rules import is_record
 from twisted_kvs.core.keys.rows import head_of
 from twisted_kvs.core.values import EMPTIED
-from twisted_kvs.core.versions import Version
+from twisted_kvs.core.versions import Outline
 
 from .receipts import MustLeaveSite
 
@@ -120,7 +120,7 @@ class Access(Struct, gc=False):
             if key in earlier:
                 growth -= _size(key, earlier[key])
             else:
-                growth -= readable_bytes(context.state.outline(key), context.wall_us)
+                growth -= readable_bytes(context.state.siblings(key), context.wall_us)
         if notes_growth:
             context.growth += growth
         if growth > 0 and rules.refusal and not rules.for_mirror:
@@ -194,7 +194,7 @@ class Access(Struct, gc=False):
             )
         return offset
 
-    def check_renewal(self, version: Version) -> None:
+    def check_renewal(self, version: Outline) -> None:
         """
         Raise ``NotServing`` if a new TTL might revive a deleted value.
 

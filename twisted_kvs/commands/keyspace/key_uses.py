@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from twisted_kvs.commands.command import Command, Trait
 from twisted_kvs.core.replica.records.recent_reads import RecentReads
-from twisted_kvs.core.versions import Version
+from twisted_kvs.core.versions import Outline
 
 
 class KeyUses(Struct, gc=False):
@@ -30,7 +30,7 @@ class KeyUses(Struct, gc=False):
         if not self.is_inspecting:
             self.reads.record_read(key, self.wall_us)
 
-    def idle_s(self, version: Version) -> int:
+    def idle_s(self, version: Outline) -> int:
         """Return the seconds since a version was written, or its key was read."""
         used_us = max(version.ts, self.reads.last_us(version.key))
         return max(0, self.wall_us - used_us) // 1_000_000

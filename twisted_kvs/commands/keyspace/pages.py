@@ -40,13 +40,14 @@ from contextlib import suppress
 from itertools import chain, islice
 from typing import TypeAlias
 
-from twisted_kvs.commands.meter import BYTE_US, ITEM_US, KEY_US, STEP_US_MAX, Meter
+from twisted_kvs.commands.meter import BYTE_US, ITEM_US, KEY_US, STEP_US_MAX
 from twisted_kvs.commands.node_state.step_context import (
     SEALED,
     Edit,
     KeyValue,
     StepContext,
 )
+from twisted_kvs.commands.step_values import StepValues
 from twisted_kvs.core.causality import covers
 from twisted_kvs.core.crdt.cells import expiry_of
 from twisted_kvs.core.crdt.contents import Expiries, Items, ValueKind
@@ -100,11 +101,11 @@ class PagedItems(PageTree, Mapping[bytes, bytes]):
         head: State,
         context: StepContext,
         earlier: Mapping[str, Edit],
-        meter: Meter,
+        values: StepValues,
     ) -> None:
         """:param earlier: the buffered writes of earlier steps of the request."""
-        super().__init__(key, head, context.state.siblings, context.state.rows)
-        self._context, self._earlier, self._meter = context, earlier, meter
+        super().__init__(key, head, values.of, context.state.rows)
+        self._context, self._earlier, self._meter = context, earlier, values.meter
         self._summaries = context.node.summaries
         self._all_items: Items | None = None
         self._followed: Summary | None = None
@@ -116,7 +117,7 @@ class PagedItems(PageTree, Mapping[bytes, bytes]):
 
     def _values(self, row: str) -> list[bytes]:
         if edit := self._earlier.get(row):
-            values = [edit.held.value] if edit.held else []
+            values = edit.new_values
         else:
             values = super()._values(row)
         if values:
@@ -247,12 +248,12 @@ class PagedDraft(PagedItems):
         draft: Draft,
         context: StepContext,
         earlier: Mapping[str, Edit],
-        meter: Meter,
+        values: StepValues,
         *,
         root: State | None = None,
     ) -> None:
         """:param root: the whole value, if this step has just moved it into pages."""
-        super().__init__(key, draft.state, context, earlier, meter)
+        super().__init__(key, draft.state, context, earlier, values)
         self.draft, self.kind = draft, draft.kind
         self._changed: set[str] = set()
         self._writable: set[str] = set()

@@ -42,7 +42,7 @@ import msgspec
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
 from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.keys.rows import BULK_SEALS, INTERNAL_VALUE
-from twisted_kvs.core.versions import SEAL_TS, Version, is_intact
+from twisted_kvs.core.versions import SEAL_TS, Outline, Version, is_intact
 
 BULK_KEYS_MIN = 16
 """Fewer keys get a seal each, since a bulk seal would save little."""
@@ -75,7 +75,7 @@ class BulkSeal(NamedTuple):
         return [Version(*dot, key, None, SEAL_TS, past) for dot, key in self.changes()]
 
 
-def is_bulk(version: Version) -> bool:
+def is_bulk(version: Outline) -> bool:
     """Return whether a version is a bulk seal."""
     return version.ts == SEAL_TS and version.value is not None
 

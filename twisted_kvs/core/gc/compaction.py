@@ -51,7 +51,14 @@ from twisted_kvs.core.causality import (
     meet,
 )
 from twisted_kvs.core.values import EMPTIED, merges
-from twisted_kvs.core.versions import Antichain, Version, has_eviction, winner
+from twisted_kvs.core.versions import (
+    Load,
+    Outline,
+    Outlines,
+    has_crdt,
+    has_eviction,
+    winner,
+)
 
 RANGE_VALUE_BYTES_MAX = 1024
 """Only versions with a value up to this size lose their past in bulk, because the store
@@ -82,8 +89,8 @@ def stable(
 
 
 def forget_stable(
-    siblings: Antichain, stable: VersionVector
-) -> tuple[Antichain, VersionVector]:
+    siblings: Outlines, stable: VersionVector, load: Load
+) -> tuple[Outlines, VersionVector]:
     """
     Drop the stable pasts and seals among the siblings of one key.
 
@@ -94,11 +101,13 @@ def forget_stable(
     :returns: the siblings that are left, ``siblings`` itself if nothing changes; and
         the vector that the floor must cover from now on.
     """
-    remaining: list[Version] = []
+    remaining: list[Outline] = []
     floor: VersionVector = EMPTY
     # CRDT siblings whose merge is empty keep their pasts: compaction finds the key only
     # by these pasts, and still has to seal it.
-    keeps_pasts = len(siblings) > 1 and _is_emptied(winner(siblings))
+    keeps_pasts = (
+        len(siblings) > 1 and has_crdt(siblings) and _is_emptied(winner(siblings, load))
+    )
     # Drop their pasts anyway if a sibling is a tombstone: compaction finds the key by
     # the tombstone, which may stay for months.
     keeps_pasts = keeps_pasts and all(
@@ -118,12 +127,12 @@ def forget_stable(
     return (tuple(remaining), floor) if floor else (siblings, EMPTY)
 
 
-def has_long_value_with_past(siblings: Antichain) -> bool:
+def has_long_value_with_past(siblings: Outlines) -> bool:
     """Return whether ``forget_stable`` could make the store rewrite a long value."""
     return any(v.past and len(v.value or b"") > RANGE_VALUE_BYTES_MAX for v in siblings)
 
 
-def upto_of(versions: Iterable[Version]) -> VersionVector:
+def upto_of(versions: Iterable[Outline]) -> VersionVector:
     """Return a vector that covers versions and their remaining pasts."""
     # The writes of an actor come after each other: the past of the last one covers the
     # other pasts.
@@ -131,7 +140,7 @@ def upto_of(versions: Iterable[Version]) -> VersionVector:
     return join(EMPTY, *[one.upto for one in last.values()])
 
 
-def is_in_doubt(siblings: Antichain) -> bool:
+def is_in_doubt(siblings: Outlines) -> bool:
     """
     Return whether replicas may disagree on the winner of a key.
 
@@ -142,16 +151,16 @@ def is_in_doubt(siblings: Antichain) -> bool:
     return has_eviction(siblings) and not all(version.past for version in siblings)
 
 
-def is_sealed_soon(version: Version) -> bool:
+def is_sealed_soon(version: Outline) -> bool:
     """Return whether a version without siblings gets its seal once it is stable."""
     return version.value is None and not version.expires
 
 
-def _is_emptied(won: Version | None) -> bool:
+def _is_emptied(won: Outline | None) -> bool:
     return won is not None and won.expires == EMPTIED and merges(won.value)
 
 
-def dropped_seals(before: Antichain, after: Antichain) -> list[tuple[Dot, str]]:
+def dropped_seals(before: Outlines, after: Outlines) -> list[tuple[Dot, str]]:
     """
     Return the seals that ``forget_stable`` has dropped; the change feed needs them.
     """
@@ -160,8 +169,9 @@ def dropped_seals(before: Antichain, after: Antichain) -> list[tuple[Dot, str]]:
 
 
 def awaits_seal(
-    siblings: Antichain,
+    siblings: Outlines,
     stable: VersionVector,
+    load: Load,
     *,
     passed_us: int = 0,
     cuts: VersionVector = EMPTY,
@@ -180,11 +190,12 @@ def awaits_seal(
         # was given up.  If that write returns under a new dot, it would win against a
         # seal.
         return False
-    won = winner(siblings)
+    if not all(leq(version.upto, stable) for version in siblings):
+        return False
+    won = winner(siblings, load)
     return (
         won is not None
         and won.is_over(passed_us)
         and not won.is_seal
         and not (won.ts >= kept_from_us and _is_emptied(won))
-        and all(leq(version.upto, stable) for version in siblings)
     )

@@ -17,7 +17,7 @@ from msgspec import Struct
 from twisted_kvs.core.formats.wire import Natural
 from twisted_kvs.core.keys.databases import DATABASES, FIRST_PLAIN
 from twisted_kvs.core.keys.rows import is_internal
-from twisted_kvs.core.versions import Antichain, visible
+from twisted_kvs.core.versions import Load, Outlines, visible
 
 _MODULUS = 2**63
 Shown: TypeAlias = tuple[str, int]
@@ -67,12 +67,13 @@ def recounted(
     return {database: count for database, count in changed.items() if count.keys}
 
 
-def shown_at(siblings: Antichain, wall_us: int) -> list[Shown]:
+def shown_at(siblings: Outlines, wall_us: int, load: Load) -> list[Shown]:
     """Return the key and expiry of siblings if a listing shows them at ``wall_us``."""
-    return shown_after(siblings, [v.expires for v in siblings if v.expires <= wall_us])
+    passed = [one.expires for one in siblings if one.expires <= wall_us]
+    return shown_after(siblings, passed, load)
 
 
-def shown_after(siblings: Antichain, passed: Collection[int]) -> list[Shown]:
+def shown_after(siblings: Outlines, passed: Collection[int], load: Load) -> list[Shown]:
     """
     Return the key and expiry of siblings if a listing shows them after ``passed``.
 
@@ -82,5 +83,5 @@ def shown_after(siblings: Antichain, passed: Collection[int]) -> list[Shown]:
     :param passed: those expiry times of the siblings that have passed.  A store looks
         at a key again only at these times, so no other time may change the result.
     """
-    winner = visible(siblings, wall_us=max(passed, default=0))
+    winner = visible(siblings, wall_us=max(passed, default=0), load=load)
     return [] if winner is None else [(winner.key, winner.expires)]

@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from twisted_kvs.core.keys.rows import RECEIPTS
 from twisted_kvs.core.values import EMPTIED, merges
-from twisted_kvs.core.versions import Version
+from twisted_kvs.core.versions import Outline
 
 TOMBSTONE_BYTES = 100
 """About what a tombstone takes on disk beside its key."""
@@ -73,7 +73,7 @@ def counted_bytes(siblings: Sequence[Sized]) -> int:
     return max(siblings)[1] if siblings else 0
 
 
-def readable_bytes(siblings: Sequence[Version], wall_us: int) -> int:
+def readable_bytes(siblings: Sequence[Outline], wall_us: int) -> int:
     """
     Return the bytes that the siblings of one key count for the cap at ``wall_us``.
     """
@@ -89,6 +89,6 @@ def readable_bytes(siblings: Sequence[Version], wall_us: int) -> int:
     )
 
 
-def usage_of(versions: Iterable[Version]) -> Usage:
+def usage_of(versions: Iterable[Outline]) -> Usage:
     """Return the size of versions."""
     return measure([(v.key, len(v.value or b""), v.expires) for v in versions])

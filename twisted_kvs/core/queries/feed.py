@@ -56,9 +56,15 @@ from twisted_kvs.core.payload import Checkpoint
 from twisted_kvs.core.replica.outcomes import Frontier
 from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.replica.records.cuts import below
-from twisted_kvs.core.versions import Antichain, has_any_value, visible
+from twisted_kvs.core.versions import (
+    Load,
+    Outlines,
+    deciding_bytes,
+    has_any_value,
+    visible,
+)
 
-from .listing import PAGE_BYTES_MAX, answer_bytes, join_upto
+from .listing import PAGE_BYTES_MAX, READ_BYTES_MAX, answer_bytes, join_upto
 
 EXAMINED_MAX = 500
 """Limit for the changes that one ``FeedPage`` examines.  Each of their keys is read by
@@ -78,7 +84,7 @@ class FeedPage(NamedTuple):
     reset: bool
     """Whether the reader must discard its copy of the keys before it applies this
     page."""
-    keys: list[tuple[str, Antichain]]
+    keys: list[tuple[str, Outlines]]
     """The changed keys, each once with its siblings; a deleted key shows no value."""
     checkpoint: Checkpoint
     live: bool
@@ -105,18 +111,19 @@ class FeedCursor(NamedTuple):
 class _PageBuilder:
     """Collects the keys for one ``FeedPage``, up to a limit in bytes."""
 
-    def __init__(self, bytes_max: int) -> None:
-        self.keys: dict[str, Antichain] = {}
+    def __init__(self, bytes_max: int, load: Load) -> None:
+        self._load = load
+        self.keys: dict[str, Outlines] = {}
         self.written_pages: dict[str, list[str]] = {}
         self._free_bytes = bytes_max
 
-    def add(self, key: str, siblings: Antichain, *, values: bool) -> bool:
+    def add(self, key: str, siblings: Outlines, *, values: bool) -> bool:
         """
         Add a key; return False if there is no room.  The first key always fits.
 
         :param values: whether the key's values count towards the limit.
         """
-        size = answer_bytes(key, siblings, values=values)
+        size = answer_bytes(key, siblings, self._load, values=values)
         if self.keys and size > self._free_bytes:
             return False
         self._free_bytes -= size
@@ -145,8 +152,7 @@ class Feed:
             with the number of a Redis database stands for names in that database.
         :param since: None: report everything.  To report future changes only, begin
             where ``done`` and ``seen`` are the durable version vector.
-        :param values: False: the reader needs no values, so ``UNREAD`` may replace
-            them.
+        :param values: False: the reader needs no values, so they stay unread.
         :param hidden: whether the listing also has keys whose values have lost to a
             concurrent delete.
         :param lists: whether the feed may begin with a listing of all keys.  If False,
@@ -168,7 +174,7 @@ class Feed:
         self._database_prefixes = tuple(filter(is_encoded, self.prefixes))
         self._since = since
         self._values = values
-        self._belongs_in_listing = has_any_value if hidden else visible
+        self._lists_hidden = hidden
         self._keeps_copy = lists
         self._names_pages = names_pages
         self._bytes_max = bytes_max
@@ -247,7 +253,7 @@ class Feed:
             self._scan_end = None
         else:
             reset, since = False, since._replace(seen=vv)
-        page = _PageBuilder(self._bytes_max)
+        page = _PageBuilder(self._bytes_max, antichains.values.load)
         if since.after is None:
             since = since._replace(done=self._report(antichains, since.done, vv, page))
             upto = join_upto(page.keys.values())
@@ -269,13 +275,19 @@ class Feed:
         Fill a page from the initial listing of all keys.  Return the last key, None at
         the end; and the version vector of what was read.
         """
-        all_read: list[Antichain] = []
+        all_read: list[Outlines] = []
+        load, loaded_bytes = antichains.values.load, 0
         for key, siblings in self._keys_after(antichains, after):
-            if len(all_read) == self._examined_max or (
-                # Skip a deleted key: the reader has no copy of it.
-                self._belongs_in_listing(siblings)
-                and not page.add(key, siblings, values=self._values)
-            ):
+            if len(all_read) == self._examined_max or loaded_bytes > READ_BYTES_MAX:
+                return after, join_upto(all_read)
+            loaded_bytes += deciding_bytes(siblings)
+            # Skip a deleted key: the reader has no copy of it.
+            is_listed = (
+                has_any_value(siblings)
+                if self._lists_hidden
+                else visible(siblings, load=load)
+            )
+            if is_listed and not page.add(key, siblings, values=self._values):
                 return after, join_upto(all_read)
             all_read.append(siblings)
             after = key
@@ -283,7 +295,7 @@ class Feed:
 
     def _keys_after(
         self, antichains: PendingSiblings, after: str
-    ) -> Iterator[tuple[str, Antichain]]:
+    ) -> Iterator[tuple[str, Outlines]]:
         list_from = antichains.lister(values=self._values)
         for prefix in self.prefixes:
             first = max(prefix or self._first_key, after + "\0")
@@ -318,8 +330,11 @@ class Feed:
                 is_page = wanted and self._names_pages and _is_page(stored, antichains)
                 wanted = wanted and key not in page.keys
                 if wanted and key != stored and not is_page:
-                    wanted = self._is_changed_by(stored, dot, antichains.durable(key))
-                # Values count even if the reader does not want them: they are read.
+                    wanted = self._is_changed_by(
+                        stored, dot, antichains.durable(key), antichains.values.load
+                    )
+                # Values count even if the reader does not want them: events may
+                # need them.
                 if wanted and not page.add(key, antichains.durable(key), values=True):
                     return (
                         done if previous is None else join(done, until(upto, previous))
@@ -335,7 +350,7 @@ class Feed:
                 break
         return done
 
-    def _is_changed_by(self, row: str, dot: Dot, heads: Antichain) -> bool:
+    def _is_changed_by(self, row: str, dot: Dot, heads: Outlines, load: Load) -> bool:
         """
         Whether the write of a row, an internal key with a part of a large value, may
         change that value although no write of the value's own key (its head) follows.
@@ -348,7 +363,7 @@ class Feed:
         return (
             self._keeps_copy
             and row.startswith(rows_of(head_of(row)) + GROUP_ROW)
-            and any(count_groups(head.value) for head in heads)
+            and any(count_groups(load(head).value) for head in heads)
         )
 
 

@@ -32,7 +32,6 @@ from twisted_kvs.core.keys.link_rules import (
     rule_of_record,
 )
 from twisted_kvs.core.replica.pending import PendingSiblings
-from twisted_kvs.core.versions import visible
 
 SHOPS = f"{RECORDS}shop:"
 """This prefix and a shop's name are the key of the shop's rules at head office.  The
@@ -87,7 +86,9 @@ class LinkedKeys:
         if version != self._version:
             entries = antichains.lister(deleted=False)(SHOPS)
             stored = takewhile(lambda entry: entry[0].startswith(SHOPS), entries)
-            shown = filter(None, [visible(siblings) for _, siblings in stored])
+            shown = filter(
+                None, [antichains.values.shown(siblings) for _, siblings in stored]
+            )
             self.set_shops([entry.value for entry in shown])
             self._version = version
 

@@ -19,7 +19,15 @@ from twisted_kvs.core.crdt.hyperloglog import is_hyperloglog
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.messages.losses import Loss, LostTo, What
 from twisted_kvs.core.values import merges
-from twisted_kvs.core.versions import Antichain, Version, winner
+from twisted_kvs.core.versions import (
+    Load,
+    Outline,
+    Outlines,
+    Version,
+    has_crdt,
+    needs_values,
+    winner,
+)
 
 FIELD_BYTES_MAX = 200
 """Limit for the bytes of a field's name in a ``Loss``."""
@@ -27,14 +35,21 @@ ITEMS: dict[ValueKind, What] = {ValueKind.HASH: "field", ValueKind.ZSET: "score"
 """The collections in which one write of an item can lose to another."""
 
 
-def lost_versions(siblings: Antichain, won: Version) -> Iterator[Loss]:
+def may_load(siblings: Outlines) -> bool:
+    """Return whether it may take the values of siblings to find the losers."""
+    lengths = {one.length for one in siblings}
+    return len(lengths) < len(siblings) or has_crdt(siblings) or needs_values(siblings)
+
+
+def lost_versions(siblings: Outlines, won: Outline, load: Load) -> Iterator[Loss]:
     """
     Yield the siblings that have lost a conflict entirely.  That includes a mere change
     of the TTL: it cannot be distinguished from the write whose value and timestamp it
     has.
     """
     writes = [v for v in siblings if not (v.is_seal or v.evicted or v.is_freed)]
-    last = winner(tuple([v for v in siblings if not merges(v.value)]))
+    last = winner(tuple([v for v in siblings if not merges(v.value)]), load)
+    dots = {write.dot for write in writes}
     shown_kind = kind_of(won.value or b"")
     for write in writes:
         kind = kind_of(write.value or b"")
@@ -43,9 +58,17 @@ def lost_versions(siblings: Antichain, won: Version) -> Iterator[Loss]:
         lost_to: LostTo
         if not (is_same_type or write.is_over(0) or won.is_over(0)):
             rival, lost_to = won, "type"
-        elif last in writes and not merges(write.value) and write.value != last.value:
+        elif (
+            last
+            and last.dot in dots
+            and not (merges(write.value) or _are_equal(write, last, load))
+        ):
             rival, lost_to = last, "write" if last.value else "delete"
-        elif (text := _text_of(write, last)) and _has_replaced(won, text):
+        elif (
+            merges(won.value)
+            and (text := _text_of(load(write), last))
+            and _has_replaced(load(won), text)
+        ):
             rival, lost_to = won, "delete" if won.is_over(0) else "write"
         else:
             continue
@@ -59,13 +82,19 @@ def lost_versions(siblings: Antichain, won: Version) -> Iterator[Loss]:
             )
 
 
-def _text_of(write: Version, last: Version | None) -> bytes | None:
+def _are_equal(one: Outline, other: Outline, load: Load) -> bool:
+    if one.dot == other.dot:
+        return True
+    return one.length == other.length and load(one).value == load(other).value
+
+
+def _text_of(write: Version, last: Outline | None) -> bytes | None:
     """
     Return the string that a version has set, if a merge treats it as a plain value:
     the version is the ``last`` plain one, or a SET of a CRDT.
     """
     if not merges(write.value):
-        return write.value if write is last else None
+        return write.value if last and write.dot == last.dot else None
     if not kind_of(write.value or b"").is_string:
         return None
     entry, *_ = State.of(write.value).cell(ONLY).entries or [b""]

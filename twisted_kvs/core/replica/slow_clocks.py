@@ -22,14 +22,14 @@ from msgspec.structs import replace
 
 from twisted_kvs.core.causality import COUNTER_MAX
 from twisted_kvs.core.values import merges
-from twisted_kvs.core.versions import CLOCK_SLACK_US, Antichain, Version, dominates
+from twisted_kvs.core.versions import CLOCK_SLACK_US, Outlines, Version, dominates
 
 _STEP_US = 2
 """A renewal of the replaced value may have gained one microsecond."""
 
 
 def above_replaced(
-    write: Version, siblings: Antichain, *, ts: int, wall_us: int
+    write: Version, siblings: Outlines, *, ts: int, wall_us: int
 ) -> Version:
     """
     Return a new write with a timestamp above those of the siblings that it replaces.

@@ -269,12 +269,14 @@ class LinkStore:
             entries, cursor = entries + listing.entries, listing.next
         return entries
 
-    async def first_entries(self, keys: list[str], past: Payload) -> dict[str, Entry]:
+    async def first_entries(
+        self, keys: list[str], past: Payload, *, values: bool = True
+    ) -> dict[str, Entry]:
         """Read as many of these keys, at most ``KEYS_MAX``, as fit into one answer."""
         if not keys:
             return {}
         options = RequestOptions(
-            read=ReadOptions(selection=Selection(keys=tuple(keys)))
+            read=ReadOptions(selection=Selection(keys=tuple(keys), values=values))
         )
         try:
             result = await self.node.reads.route_read(
@@ -284,7 +286,7 @@ class LinkStore:
         except TooLarge:
             if len(keys) == 1:
                 raise
-            return await self.first_entries(keys[: len(keys) // 2], past)
+            return await self.first_entries(keys[: len(keys) // 2], past, values=values)
         return {entry.key: entry for entry in listing.entries}
 
     async def etags(
@@ -293,13 +295,10 @@ class LinkStore:
         """Return the ETags of those keys that have a value."""
         etags: dict[str, str] = {}
         for at in range(0, len(keys), KEYS_MAX):
-            selection = Selection(keys=tuple(keys[at : at + KEYS_MAX]), values=False)
-            options = RequestOptions(read=ReadOptions(selection=selection))
-            result = await self.node.reads.route_read(
-                Operation.KEYS, SEVERAL_KEYS, past, options
-            )
-            listing = _check_fresh(_expect(result, Listed))
-            etags |= {one.key: one.etag for one in listing.entries if one.etag}
+            left = keys[at : at + KEYS_MAX]
+            while entries := await self.first_entries(left, past, values=False):
+                etags |= {key: one.etag for key, one in entries.items() if one.etag}
+                left = [key for key in left if key not in entries]
         return etags
 
 

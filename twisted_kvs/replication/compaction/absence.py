@@ -58,7 +58,13 @@ from twisted_kvs.core.replica.operations.eviction import (
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.values import EMPTIED, merges
-from twisted_kvs.core.versions import SEAL_TS, Version, has_eviction, is_freed_early
+from twisted_kvs.core.versions import (
+    SEAL_TS,
+    Outline,
+    Version,
+    has_eviction,
+    is_freed_early,
+)
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.api import END, Expiry, VersionSummary, versions_between
@@ -178,17 +184,22 @@ class AbsenceCompaction:
         # keys.
         if self._dead and self._cap and (removed := commit.removed):
             sealed_keys = {one.key for one in commit.insert if one.is_seal}
-            evictions = [v for v in removed if v.key in sealed_keys and is_evicting(v)]
+            load = self._replica.antichains.values.load
+            evictions = [
+                v for v in removed if v.key in sealed_keys and is_evicting(v, load)
+            ]
             self._remember(evictions)
             self._peer_sealed |= bool(evictions)
 
     def _count_freed_early(self, commit: Commit) -> None:
-        durable = self._replica.antichains.durable
+        antichains = self._replica.antichains
         keys = {
             one.key: None for one in commit.insert if one.is_freed or merges(one.value)
         }
         for key in keys:
-            self.freed_early += is_freed_early(durable(key), self._runtime.wall_us())
+            if has_eviction(siblings := antichains.durable(key)):
+                whole = antichains.values.whole(siblings)
+                self.freed_early += is_freed_early(whole, self._runtime.wall_us())
 
     def _rewind(self, commit: Commit) -> None:
         """Move the expiry scan back to values that arrive after they have expired."""
@@ -236,7 +247,7 @@ class AbsenceCompaction:
 
     def _evictions(
         self, summaries: list[VersionSummary], upto: VersionVector
-    ) -> list[Version]:
+    ) -> list[Outline]:
         """
         Return the winning tombstone of each evicted key among ``summaries``, if
         ``upto`` covers all versions of that key and the writes that they depend on.
@@ -250,12 +261,12 @@ class AbsenceCompaction:
         antichains.prepare(keys)
         return [
             winner
-            for siblings in map(antichains.outline, keys)
-            if (winner := winning_eviction(siblings))
+            for siblings in map(antichains.applied, keys)
+            if (winner := winning_eviction(siblings, antichains.values.load))
             if all(leq(one.upto, upto) for one in siblings)
         ]
 
-    def _remember(self, evictions: list[Version]) -> None:
+    def _remember(self, evictions: list[Outline]) -> None:
         """Add the keys of evictions to the filter in memory."""
         if evictions and self._filter is None:
             size = max(

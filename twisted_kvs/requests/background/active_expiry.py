@@ -193,9 +193,10 @@ class ActiveExpiry:
 
     def _read_due(self, scan: _Scan, version: DueVersion) -> None:
         if self._is_voted(version.key) == scan.is_voted:
+            values = self._replica.antichains.values
             for one in self._replica.antichains.durable(version.key):
-                if one.dot == version.dot and one.value:
-                    scan.large[one.dot] = one.value[-DUE_BYTES:]
+                if one.dot == version.dot and (value := values.load(one).value):
+                    scan.large[one.dot] = value[-DUE_BYTES:]
 
     def _is_voted(self, row: str) -> bool:
         rules = self._runtime.key_rules

@@ -30,7 +30,7 @@ from twisted_kvs.core.pages.tree import PageTree
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.values import CRDT
-from twisted_kvs.core.versions import visible
+from twisted_kvs.core.versions import Version
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.runtime.timer import Timer
@@ -47,7 +47,6 @@ have to wait for three slices."""
 _CHANGED_STEPS_MAX = 8
 """A slice rereads the pages that writers have changed, up to the pages of this many
 steps.  That is more than writers can change in one turn without a long step."""
-_STREAM = ValueKind.STREAM.stored_prefix
 _HEAD_LEAVES = 2
 """Finding and reading a collection's head (its top record) costs as much as reading
 this many leaf pages."""
@@ -82,11 +81,11 @@ class Summarizer:
             self._changed, self._search_cursor = {}, ROWS
         for versions in commit.removed, commit.insert:
             for version in versions:
-                if not version.value or version.value[:1] != CRDT:
+                if not version.value or not version.value.startswith(CRDT):
                     continue
                 if is_paged(version.value):
                     self._changed[version.key] = None
-                elif version.value.startswith(_STREAM):
+                elif isinstance(version, Version) and version.kind is ValueKind.STREAM:
                     self._consumer_lag.track(version)
 
     def beat(self) -> None:
@@ -151,10 +150,18 @@ class Summarizer:
     def _pages(self, key: str) -> PageTree | None:
         """Return the pages of a key; if it has no pages, drop its summary."""
         antichains = self._antichains
-        shown = visible(antichains.durable(key), wall_us=self._runtime.wall_us())
+        values, siblings = antichains.values, antichains.durable(key)
+        may_be_paged = any(is_paged(one.value) for one in siblings)
+        shown = (
+            values.shown(siblings, wall_us=self._runtime.wall_us())
+            if may_be_paged
+            else None
+        )
         if shown and is_paged(shown.value):
             head = State.of(shown.value)
-            return PageTree(key, head, antichains.durable, antichains.durable_rows)
+            return PageTree(
+                key, head, values.reading(antichains.durable), antichains.durable_rows
+            )
         if shown:
             self._consumer_lag.track(shown)
         self._summaries.drop(key)

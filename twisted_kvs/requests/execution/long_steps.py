@@ -37,7 +37,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from typing import TypeVar
 
 from msgspec.structs import replace
@@ -54,9 +53,9 @@ from twisted_kvs.core.messages.requests import StepCommand
 from twisted_kvs.core.pages.summaries import Summaries, Summary
 from twisted_kvs.core.pages.tree import NotReady
 from twisted_kvs.core.queries.listing import join_upto
-from twisted_kvs.core.replica.operations.step_snapshot import StepSnapshot
+from twisted_kvs.core.replica.operations.step_snapshot import MustRestart, StepSnapshot
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.core.versions import Antichain
+from twisted_kvs.core.versions import Outlines
 from twisted_kvs.lua.process import LuaProcess
 from twisted_kvs.requests.freshness.catch_up_check import CatchUpCheck
 from twisted_kvs.requests.in_flight import InFlight
@@ -85,10 +84,6 @@ class Interrupted(Exception):
 
     def __init__(self, error: KVSError) -> None:
         self.error = error
-
-
-class MustRestart(Exception):
-    """A long step must begin again; it keeps its locks."""
 
 
 class _YieldsToOlder(Exception):
@@ -293,7 +288,8 @@ class LongStep(Slices):
         )
         context.state = StateReader(
             siblings=self.siblings,
-            outline=partial(self.siblings, as_outline=True),
+            load=snapshot.load,
+            values=self._replica.antichains.values,
             listed=self._rows_from,
             search=snapshot.search,
             unstored_keys=snapshot.unstored_keys,
@@ -323,7 +319,7 @@ class LongStep(Slices):
     def end_commands(self) -> None:
         self._timer.end_commands()
 
-    def siblings(self, key: str, *, as_outline: bool = False) -> Antichain:
+    def siblings(self, key: str) -> Outlines:
         """
         Return the siblings of a key, and lock it.  If another step has written the key
         since the snapshot, first wait for the snapshot to advance, or raise
@@ -338,7 +334,7 @@ class LongStep(Slices):
             # advancing.
             self._yield_to_older()
             self.end_slice()
-        siblings = self.snapshot.lock(key, as_outline=as_outline)
+        siblings = self.snapshot.lock(key)
         if self._records_reads:
             self.seen = join(self.seen, join_upto([siblings]))
         return siblings
@@ -351,7 +347,7 @@ class LongStep(Slices):
         if self.snapshot.is_void:
             raise MustRestart
 
-    def _rows_from(self, first: str) -> Iterator[tuple[str, Antichain]]:
+    def _rows_from(self, first: str) -> Iterator[tuple[str, Outlines]]:
         return (
             (key, self.siblings(key)) for key in self.snapshot.rows.listed("", first)
         )

@@ -20,7 +20,7 @@ from twisted_kvs.core.keys.rows import head_of
 from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.replica.crdt_editor import process_of, writer_of
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.core.versions import Antichain
+from twisted_kvs.core.versions import Outlines
 from twisted_kvs.requests.site_rules import SiteRules
 from twisted_kvs.runtime.environment import Runtime
 
@@ -70,8 +70,8 @@ def durable_state(replica: Replica) -> StateReader:
     antichains = replica.antichains
     return StateReader(
         siblings=antichains.durable,
-        # Only a write that replaces a value may leave that value unread.
-        outline=antichains.durable,
+        load=antichains.values.load,
+        values=antichains.values,
         listed=partial(_listed, replica, applied=False),
         search=antichains.search,
         unstored_keys=tuple,
@@ -87,7 +87,8 @@ def applied_state(replica: Replica) -> StateReader:
     antichains = replica.antichains
     return StateReader(
         siblings=antichains.applied,
-        outline=antichains.peek,
+        load=antichains.values.load,
+        values=antichains.values,
         listed=partial(_listed, replica, applied=True),
         search=partial(antichains.search, applied=True),
         unstored_keys=antichains.unstored_keys,
@@ -106,7 +107,7 @@ def unchanged_state(replica: Replica) -> StateReader:
     antichains = replica.antichains
     changed = set(map(head_of, antichains.pending_keys()))
 
-    def siblings(key: str) -> Antichain:
+    def siblings(key: str) -> Outlines:
         if key in changed or antichains.is_changing_all:
             raise RunLater
         return antichains.durable(key)
@@ -121,6 +122,6 @@ def unchanged_state(replica: Replica) -> StateReader:
 
 def _listed(
     replica: Replica, first: str, *, applied: bool
-) -> Iterator[tuple[str, Antichain]]:
+) -> Iterator[tuple[str, Outlines]]:
     # A lister is valid for one turn only.
     return replica.antichains.lister(values=False, applied=applied)(first)

@@ -26,6 +26,7 @@ from twisted_kvs.commands.exported_parts import has_parts, parts_of
 from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.node_state.step_context import StateReader
 from twisted_kvs.commands.scripts.catalog import read_catalog
+from twisted_kvs.core.crdt.contents import has_rows
 from twisted_kvs.core.formats.functions import Library
 from twisted_kvs.core.messages.exports import ExportBatch, ExportOptions, Part
 from twisted_kvs.core.messages.results import Entry
@@ -34,7 +35,7 @@ from twisted_kvs.core.queries.feed import Feed
 from twisted_kvs.core.replica.outcomes import Frontier
 from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.replica.reader import VersionReader
-from twisted_kvs.core.versions import Antichain, visible
+from twisted_kvs.core.versions import Outlines, Version
 from twisted_kvs.requests.store_reads.queries import LocalQueries
 
 BATCH_BYTES = 128 * 1024
@@ -69,7 +70,8 @@ class BackupBatches:
         self._context = queries.context_of(
             StateReader(
                 siblings=antichains.durable,
-                outline=antichains.durable,
+                load=antichains.values.load,
+                values=antichains.values,
                 listed=antichains.lister(values=False),
                 search=antichains.search,
                 unstored_keys=tuple,
@@ -121,23 +123,33 @@ class BackupBatches:
         while True:
             page = self._feed.read(self._antichains, self._frontier)
             for key, siblings in page.keys:
-                head = visible(siblings)
-                if head is None or not has_parts(head.value):
+                head = self._head_of(siblings)
+                if head is None:
                     yield self._entry(key, siblings, values=True), None
                 elif key not in self._long_keys:
-                    yield from self._lines_of_large(key, siblings)
+                    yield from self._lines_of_large(head, siblings)
             if page.live:
                 return
             yield None
 
-    def _entry(self, key: str, siblings: Antichain, *, values: bool) -> Entry:
+    def _head_of(self, siblings: Outlines) -> Version | None:
+        """Return the version that a key shows, if it has more content in rows."""
+        if not any(has_rows(one.value) for one in siblings):
+            return None
+        head = self._antichains.values.shown(siblings)
+        return head if head and has_parts(head.value) else None
+
+    def _entry(self, key: str, siblings: Outlines, *, values: bool) -> Entry:
+        # Load the values here: the queries would look for them in the present store.
+        siblings = self._antichains.values.whole(siblings)
         if self._options.hidden:
             return self._queries.whole_entry(key, siblings, values=values)
         return self._queries.entry(key, siblings, values=values)
 
-    def _lines_of_large(self, key: str, siblings: Antichain) -> Iterator[_Line | None]:
-        entry, head = self._entry(key, siblings, values=False), visible(siblings)
-        assert head is not None
+    def _lines_of_large(
+        self, head: Version, siblings: Outlines
+    ) -> Iterator[_Line | None]:
+        entry = self._entry(key := head.key, siblings, values=False)
         is_expired, count = 0 < entry.expires <= self._wall_us, 0
         for part in () if is_expired else parts_of(self._context, head, self._wall_us):
             yield None if part is None else (entry, part)

@@ -14,7 +14,7 @@ But the feed shows only the current state of a key, and a subscriber expects mor
 
 So while there are readers, a replica compares each key before and after a commit, and
 remembers the events.  For a write that it does not remember, it falls back on the
-state.
+state.  So it does if the comparisons of one commit would load too many long values.
 
 An expiry is no write, so ``expired`` comes from the store's index of expiry times.  It
 is sent 0.25 s late: another node may have run ``EXPIRE k 100`` just before the end, and
@@ -38,12 +38,13 @@ R63, TTLs of fields.
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Callable
-from functools import partial
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from twisted_kvs.core import unread
 from twisted_kvs.core.causality import Dot, VersionVector, covers, leq
 from twisted_kvs.core.crdt.contents import content_of, has_field_ttls
 from twisted_kvs.core.crdt.field_ttls import key_expiry, unexpired
@@ -56,9 +57,16 @@ from twisted_kvs.core.queries.feed import EXAMINED_MAX, FeedPage
 from twisted_kvs.core.replica.operations.eviction import is_eviction
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
-from twisted_kvs.core.unread import is_unread, may_be_renewed
-from twisted_kvs.core.values import DAMAGED
-from twisted_kvs.core.versions import Antichain, Version, has_crdt, visible, winner
+from twisted_kvs.core.values import DAMAGED, merges
+from twisted_kvs.core.versions import (
+    Load,
+    Outline,
+    Outlines,
+    Version,
+    has_crdt,
+    visible,
+    winner,
+)
 from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.api import START, Cursor, Expiry
 from twisted_kvs.storage.sqlite.store import SqliteStorage
@@ -96,14 +104,24 @@ class KeyChange(NamedTuple):
     expired while the write was on its way."""
 
 
-def describe(dot: Dot, before: Antichain, after: Antichain, wall_us: int) -> KeyChange:
+class _LoadsTooMuch(Exception):
+    """The events of a commit have loaded all that they may."""
+
+
+def describe(
+    dot: Dot, before: Outlines, after: Outlines, wall_us: int, load: Load
+) -> KeyChange:
     """Return the events of a write, from its key's siblings before and after."""
-    old, new = winner(before), winner(after)
+    old, new = winner(before, load), winner(after, load)
     assert new is not None, "a write leaves a version"
     if not (old and has_field_ttls(old.value)):
-        return _describe(dot, old, _with_key_ttl(new), after, wall_us)
-    key = _with_key_ttl(old)
-    change = _describe(dot, key, _with_key_ttl(new), after, wall_us)
+        return _describe(
+            dot, old, _with_key_ttl(new, load), after, wall_us=wall_us, load=load
+        )
+    key = _with_key_ttl(old, load)
+    change = _describe(
+        dot, key, _with_key_ttl(new, load), after, wall_us=wall_us, load=load
+    )
     if key.is_over(wall_us):
         if old.expires == key.expires:
             return change
@@ -112,22 +130,23 @@ def describe(dot: Dot, before: Antichain, after: Antichain, wall_us: int) -> Key
         return rest._replace(names=("hexpired", "del", *rest.names), lapsed=0)
     if old.is_over(wall_us) and new.is_over(0):
         return change._replace(names=("hexpired", "del"))
-    if _expired_at(new) > _expired_at(old):
+    if merges(new.value) and _expired_at(load(new)) > _expired_at(load(old)):
         return change._replace(names=("hexpired", *change.names))
     return change
 
 
-def _with_key_ttl(version: Version) -> Version:
+def _with_key_ttl(version: Outline, load: Load) -> Outline:
     """Return a version with the expiry of its key's TTL, not that of its last field."""
     if version.is_over(0) or not has_field_ttls(version.value):
         return version
-    return replace(version, expires=key_expiry(version.value, version.expires))
+    whole = load(version)
+    return replace(whole, expires=key_expiry(whole.value, whole.expires))
 
 
-def _key_expiry(siblings: Antichain) -> int:
+def _key_expiry(siblings: Outlines, load: Load) -> int:
     """Return when a key expires by its own TTL; 0 if never, or its fields end first."""
-    shown = visible(siblings)
-    if shown is None or _with_key_ttl(shown).expires != shown.expires:
+    shown = visible(siblings, load=load)
+    if shown is None or _with_key_ttl(shown, load).expires != shown.expires:
         return 0
     return shown.expires
 
@@ -138,7 +157,13 @@ def _expired_at(version: Version) -> int:
 
 
 def _describe(
-    dot: Dot, old: Version | None, new: Version, after: Antichain, wall_us: int
+    dot: Dot,
+    old: Outline | None,
+    new: Outline,
+    after: Outlines,
+    *,
+    wall_us: int,
+    load: Load,
 ) -> KeyChange:
     """
     Return the events of a write, from the version that its key shows before and after.
@@ -146,12 +171,12 @@ def _describe(
     :param old: the winner among the siblings before the write.
     :param new: the winner among ``after``.
     """
-    if old and old.expires == new.expires and _is_same_write(old, new):
+    if old and old.expires == new.expires and _is_same_write(old, new, load):
         return KeyChange(dot, new.key)
     old_value = None if old is None or old.is_over(wall_us) else old
     lapsed = old.expires if old and not old_value and not old.is_over(0) else 0
     if new.is_over(0):  # A tombstone or an emptied CRDT, whatever the time.
-        if old_value and is_eviction(old_value, new, wall_us):
+        if old_value and is_eviction(old_value, load(new), wall_us):
             return KeyChange(dot, new.key, ("evicted",))
         # Send "del" even without an old value: a value may have been written and
         # deleted within the commit.
@@ -159,7 +184,7 @@ def _describe(
         is_deleted = old_value or not (new.is_seal or lapsed or is_second)
         return KeyChange(dot, new.key, ("del",) if is_deleted else (), lapsed)
     names: list[EventName] = [] if old_value else ["new"]
-    if not (old_value and _is_same_write(old_value, new)):
+    if not (old_value and _is_same_write(old_value, new, load)):
         names.append("set")
     elif not new.expires:
         names.append("persist")
@@ -168,10 +193,15 @@ def _describe(
     return KeyChange(dot, new.key, tuple(names), lapsed, new.expires)
 
 
-def _is_same_write(one: Version, other: Version) -> bool:
+def _is_same_write(old: Outline, new: Outline, load: Load) -> bool:
     """Return whether two versions are the same write, apart from the TTL."""
-    if other.ts - one.ts not in (0, 1):  # See ``shown_among``.
+    if new.ts - old.ts not in (0, 1):  # See ``shown_among``.
         return False
+    if old.dot == new.dot and old.value is new.value:
+        return True
+    if old.length != new.length and not has_crdt((old, new)):
+        return False
+    one, other = load(old), load(new)
     if one.value == other.value or one.value is None or other.value is None:
         return one.value == other.value
     try:
@@ -181,6 +211,25 @@ def _is_same_write(one: Version, other: Version) -> bool:
         return content_of(one.value) == content_of(other.value)
     except ValueDamaged:
         return False
+
+
+def _change_by(
+    write: Version, before: Outlines, after: Outlines, wall_us: int, load: Load
+) -> KeyChange:
+    """
+    Return the events of a committed write.  If it was made before the old value
+    expired, but is committed after that, it gets both descriptions; ``KeyEvents.read``
+    chooses one for each reader.
+    """
+    change = describe(write.dot, before, after, wall_us, load)
+    # A seal, compaction's tombstone, always has the lowest timestamp.
+    if not write.is_seal and write.ts < change.lapsed:
+        in_time = describe(write.dot, before, after, write.ts, load)
+        # The version that frees an expired value has an earlier timestamp, too.  It is
+        # no late write, and must not be reported as an eviction.
+        if in_time.names != ("evicted",):
+            return in_time._replace(late=change)
+    return change
 
 
 class KeyEvents:
@@ -212,13 +261,25 @@ class KeyEvents:
                 self._size_bytes -= _size(self._commits.popleft()[1])
 
     def _changes(self, commit: Commit) -> list[KeyChange]:
-        durable = partial(self._replica.antichains.outline, durable=True)
+        durable, values = (
+            self._replica.antichains.durable,
+            self._replica.antichains.values,
+        )
         wall_us = self._runtime.wall_us()
-        removed: defaultdict[str, list[Version]] = defaultdict(list)
-        for version in commit.removed:
-            removed[version.key].append(version)
+        # A new TTL is compared with the old value, and perhaps with a sibling.
+        limit = values.loaded_bytes + unread.LOADED_BYTES_MAX
+        limit += 2 * sum([one.length for one in commit.insert])
+
+        def load(outline: Outline) -> Version:
+            if not isinstance(outline, Version) and values.loaded_bytes > limit:
+                raise _LoadsTooMuch
+            return values.load(outline)
+
+        removed: defaultdict[str, list[Outline]] = defaultdict(list)
+        for old in commit.removed:
+            removed[old.key].append(old)
         sealed = [seal for bulk in commit.bulk_seals for seal in bulk.seals()]
-        unstored: dict[str, Antichain] = {seal.key: (seal,) for seal in sealed}
+        unstored: dict[str, Outlines] = {seal.key: (seal,) for seal in sealed}
         written = *commit.insert, *sealed
         new_dots, changes, keys = {one.dot for one in written}, [], set()
         for version in written:
@@ -229,20 +290,9 @@ class KeyEvents:
                 changes.append(KeyChange(version.dot, key))
                 continue
             keys.add(key)
-            if any(map(is_unread, after)) and may_be_renewed((*after, *removed[key])):
-                after = self._replica.antichains.read_unread(after)  # To compare them.
             before = (*[one for one in after if one.dot not in new_dots], *removed[key])
-            change = describe(version.dot, before, after, wall_us)
-            # A write that was made before the old value expired, but is committed after
-            # that, gets both descriptions; ``read`` chooses one for each reader.  A
-            # seal, compaction's tombstone, always has the lowest timestamp.
-            if not version.is_seal and version.ts < change.lapsed:
-                in_time = describe(version.dot, before, after, version.ts)
-                # The version that frees an expired value has an earlier timestamp, too.
-                # It is no late write, and must not be reported as an eviction.
-                if in_time.names != ("evicted",):
-                    change = in_time._replace(late=change)
-            changes.append(change)
+            with suppress(_LoadsTooMuch):
+                changes.append(_change_by(version, before, after, wall_us, load))
         return changes
 
     def read(
@@ -287,7 +337,11 @@ class KeyEvents:
                 break
             remembered += [one for one in reversed(changes) if is_new(one.dot)]
         known = {change.dot for change in remembered}
-        inferred = _infer(page, lambda dot: is_new(dot) and dot not in known)
+        inferred = _infer(
+            page,
+            lambda dot: is_new(dot) and dot not in known,
+            self._replica.antichains.values.load,
+        )
         return [*reversed(remembered), *inferred]
 
     def _expired(
@@ -300,20 +354,20 @@ class KeyEvents:
         if cursor.is_complete:
             upto_us = max(cursor.upto_us, self._final_us(cursor, wall_us - GRACE_US))
             cursor = ExpiryCursor(cursor.upto_us, upto_us, upto_us + 1, START)
-        found = self._read_expiries(cursor)
-        if len(found) < EXAMINED_MAX:
-            after = ExpiryCursor(cursor.upto_us, cursor.upto_us)
-        else:
-            after = ExpiryCursor(cursor.done_us, cursor.upto_us, *found[-1][0])
-        antichains = self._replica.antichains
-        expired: dict[str, None] = {}
-        for position, key in reversed(found):
-            if _key_expiry(antichains.outline(key, durable=True)) == position.expires:
-                expired[key] = None
+        antichains, found = self._replica.antichains, self._read_expiries(cursor)
+        values, keys = antichains.values, list[str]()
+        limit = values.loaded_bytes + unread.LOADED_BYTES_MAX
+        after = ExpiryCursor(cursor.upto_us, cursor.upto_us)
+        for count, (position, key) in enumerate(found, 1):
+            if _key_expiry(antichains.durable(key), values.load) == position.expires:
+                keys.append(key)
+            if count == EXAMINED_MAX or values.loaded_bytes > limit:
+                after = ExpiryCursor(cursor.done_us, cursor.upto_us, *position)
+                break
+        expired = dict.fromkeys(reversed(keys))
         # Check the keys of a running commit, too: the index may already lack the values
         # that it removes.
-        for key in antichains.pending_keys():
-            expires = _key_expiry(antichains.outline(key, durable=True))
+        for key, expires in self._pending_expiries(cursor.done_us, cursor.upto_us):
             if cursor.is_ahead(expires) and not after.is_ahead(expires):
                 expired[key] = None
         return list(expired), after
@@ -324,12 +378,33 @@ class KeyEvents:
         changes a TTL that ends by then.
         """
         antichains = self._replica.antichains
-        for key in antichains.pending_keys():
-            expires = _key_expiry(antichains.outline(key, durable=True))
+        for key, expires in self._pending_expiries(cursor.upto_us, upto_us):
             is_due = cursor.upto_us < expires <= upto_us
-            if is_due and _key_expiry(antichains.outline(key)) != expires:
+            if (
+                is_due
+                and _key_expiry(antichains.applied(key), antichains.values.load)
+                != expires
+            ):
                 upto_us = expires - 1
         return upto_us
+
+    def _pending_expiries(
+        self, after_us: int, upto_us: int
+    ) -> Iterator[tuple[str, int]]:
+        """
+        Yield the keys of running commits that may expire between two times, each with
+        its durable expiry.
+        """
+        antichains = self._replica.antichains
+        for key in antichains.pending_keys():
+            siblings = antichains.durable(key)
+            # The merge of CRDTs may have an expiry that no sibling has.
+            is_merged = len(siblings) > 1 and has_crdt(siblings)
+            if any(
+                one.expires and (is_merged or after_us < one.expires <= upto_us)
+                for one in siblings
+            ):
+                yield key, _key_expiry(siblings, antichains.values.load)
 
     def _read_expiries(self, cursor: ExpiryCursor) -> list[tuple[Expiry, str]]:
         below, found = Expiry(cursor.below_us, Cursor(cursor.below_dot)), []
@@ -343,19 +418,21 @@ class KeyEvents:
         return found
 
 
-def _infer(page: FeedPage, is_unknown: Callable[[Dot], bool]) -> list[KeyChange]:
+def _infer(
+    page: FeedPage, is_unknown: Callable[[Dot], bool], load: Load
+) -> list[KeyChange]:
     """
     Infer keyspace events from the current state of keys, for writes whose changes were
     not recorded, such as those of a multi-part delta.
     """
     changes = []
     for _, siblings in page.keys:
-        shown = winner(siblings)
+        shown = winner(siblings, load)
         if shown is None:
             continue
         parts = siblings if has_crdt(siblings) else (shown,)
         if any(is_unknown(one.dot) and not one.is_seal for one in parts):
-            change = describe(shown.dot, (), siblings, 0)
+            change = describe(shown.dot, (), siblings, 0, load)
             names = tuple([name for name in change.names if name != "new"])
             changes.append(change._replace(names=names))
     return changes

@@ -12,6 +12,8 @@ from attrs import define
 
 from twisted_kvs.core.gc.key_counts import KeyCounts, recounted, shown_at
 from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.unread import LOADED_BYTES_MAX
+from twisted_kvs.core.versions import deciding_bytes
 from twisted_kvs.storage.api import END, is_full
 from twisted_kvs.storage.committer import Committer
 from twisted_kvs.storage.sqlite.store import SqliteStorage
@@ -35,8 +37,8 @@ class StoredCounts:
     def at(self, began_us: int, without: Collection[str] = ()) -> KeyCounts | None:
         """
         Return the store's counts, less the values that had expired when a request
-        began; None unless they ``are_kept``, if too many values have expired to read
-        them at once, or if the clock was set back.
+        began; None unless they ``are_kept``, if too many values have expired or changed
+        to read them at once, or if the clock was set back.
 
         :param without: keys that the caller counts itself.
         """
@@ -52,8 +54,13 @@ class StoredCounts:
         # versions that it removes.
         keys = [*{*[one.key for one in expired], *antichains.pending_keys(), *without}]
         antichains.prepare(keys)
-        found = [antichains.outline(key, durable=True) for key in keys]
-        old = [one for siblings in found for one in shown_at(siblings, until.expires)]
-        shown = [one for siblings in found for one in shown_at(siblings, wall_us)]
+        found = [antichains.durable(key) for key in keys]
+        if sum(map(deciding_bytes, found)) > LOADED_BYTES_MAX:
+            return None
+        load = antichains.values.load
+        old = [
+            one for siblings in found for one in shown_at(siblings, until.expires, load)
+        ]
+        shown = [one for siblings in found for one in shown_at(siblings, wall_us, load)]
         new = [one for one in shown if one[0] not in without]
         return recounted(counts, old, new)

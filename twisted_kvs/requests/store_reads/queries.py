@@ -8,12 +8,11 @@ R52, long steps.
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from itertools import chain
-from typing import TypeVar
+from typing import TypeVar, cast
 
 from attrs import define
 from msgspec.structs import replace
@@ -24,7 +23,7 @@ from twisted_kvs.commands.collection_chunks import CollectionChunk, read_chunk
 from twisted_kvs.commands.command import RedisCall
 from twisted_kvs.commands.keyspace.keyspace import Keyspace, run_command
 from twisted_kvs.commands.list_chunks import SequenceChunk, is_sequence, read_first
-from twisted_kvs.commands.meter import BYTE_US, REQUEST_US, RunLater
+from twisted_kvs.commands.meter import RunLater
 from twisted_kvs.commands.node_state.list_reads import made_by
 from twisted_kvs.commands.node_state.step_context import (
     NO_POPS,
@@ -43,7 +42,6 @@ from twisted_kvs.core.crdt.sequences.consumer_groups import count_groups
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.errors import DiskFull, Overloaded, TooLarge, ValueDamaged
 from twisted_kvs.core.keys.databases import in_words
-from twisted_kvs.core.keys.rows import is_internal
 from twisted_kvs.core.messages.requests import Hidden
 from twisted_kvs.core.messages.results import (
     NEEDS_MORE_TIME,
@@ -64,6 +62,8 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.values import DAMAGED, VALUE_BYTES_MAX, merges, shown_bytes
 from twisted_kvs.core.versions import (
     Antichain,
+    Outline,
+    Outlines,
     Version,
     competing,
     count_siblings,
@@ -90,13 +90,9 @@ from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.runtime.turn_budget import TURN_BUDGET_S
 from twisted_kvs.storage.committer import Committer
 
+from .query_reads import QueryReads
+
 _T = TypeVar("_T")
-_Found = tuple[str, Antichain]
-_CACHED_BYTES_MAX = 16 * 1024
-"""A query does not cache larger rows, or a search would hold a whole list in memory."""
-_KEYS_AHEAD = 10
-"""Read-only Redis commands prefetch this many of their keys with one query; few, since
-values may be large."""
 
 
 @define(eq=False, repr=False, slots=False)
@@ -118,6 +114,7 @@ class LocalQueries:
     def __attrs_post_init__(self) -> None:
         self._wall_us = self._runtime.wall_us
         replica = self._replica
+        self._values = replica.antichains.values
         self._durable, self._applied = durable_state(replica), applied_state(replica)
 
     async def wait_for_turn(self, request: KeyRequest) -> None:
@@ -151,32 +148,7 @@ class LocalQueries:
         """
         replica, (vector, lamport) = self._replica, request.payload
         source = self._durable if state is DURABLE else self._reader_of(state)
-        cached: dict[str, Antichain] = {}
-        examined: list[Antichain] = []
-        named_keys = request.keys
-        is_hurried = request.is_forwarded and not request.options.attempt.patient
-        left_us = REQUEST_US if is_hurried else math.inf
-
-        def siblings(key: str) -> Antichain:
-            nonlocal left_us
-            if (found := cached.get(key)) is None:
-                if len(cached) % _KEYS_AHEAD == 1:
-                    replica.antichains.prepare(named_keys[len(cached) :][:_KEYS_AHEAD])
-                found = source.siblings(key)
-                size = sum([len(one.value or b"") for one in found])
-                left_us -= BYTE_US * size
-                if size > _CACHED_BYTES_MAX and is_internal(key):
-                    examined.append(tuple([replace(v, value=None) for v in found]))
-                else:
-                    cached[key] = found
-            if left_us < 0:
-                raise RunLater
-            return found
-
-        def recorded(keys: Iterable[_Found]) -> Iterator[_Found]:
-            for found in keys:
-                examined.append(found[1])
-                yield found
+        reads = QueryReads(source, request)
 
         def after_all(read: Callable[..., _T], *args: object) -> _T:
             nonlocal vector
@@ -185,9 +157,10 @@ class LocalQueries:
             return read(*args)
 
         reader = StateReader(
-            siblings=siblings,
-            outline=siblings,
-            listed=lambda first: recorded(source.listed(first)),
+            siblings=reads.siblings,
+            load=reads.load,
+            values=source.values,
+            listed=reads.listed,
             search=partial(after_all, source.search),
             unstored_keys=partial(after_all, source.unstored_keys),
             prepare=source.prepare,
@@ -212,20 +185,20 @@ class LocalQueries:
                     list_reads=made_by(context.list_reads),
                     early=applied_vv,
                 )
-            upto = join_upto([*cached.values(), *examined])
+            upto = join_upto([*reads.cached.values(), *reads.examined])
             if request.is_barrier:
                 upto = replica.durable.closed  # A barrier returns this node's vector.
         except RunLater:
-            if state is not DURABLE or left_us >= 0:
+            if state is not DURABLE or reads.left_us >= 0:
                 raise
             # Ask for more time, with a payload that has this node's state.  The replica
             # that runs the next try then shows at least that state.
             replies, upto = NEEDS_MORE_TIME, replica.durable.closed
         seen = replica.seen((), Payload(join(vector, upto), lamport))
-        lacks_rows = context.lacks_rows or self._lacks_pages(cached.values())
+        lacks_rows = context.lacks_rows or self._lacks_pages(reads.cached.values())
         fresh = not (replica.lacks(request.key, vector) or lacks_rows)
-        reads = made_by(context.list_reads)
-        return Replied(replies=replies, payload=seen, fresh=fresh, list_reads=reads)
+        made = made_by(context.list_reads)
+        return Replied(replies=replies, payload=seen, fresh=fresh, list_reads=made)
 
     def _reader_of(self, state: ReadState) -> StateReader:
         if state is UNCHANGED:
@@ -290,7 +263,7 @@ class LocalQueries:
             list_reads=self._site_rules.begin_reads(request.payload.vector),
         )
 
-    def _lacks_pages(self, keys: Iterable[Antichain]) -> bool:
+    def _lacks_pages(self, keys: Iterable[Outlines]) -> bool:
         """
         Whether one of these keys is a large collection or a stream whose head (its top
         record) depends on writes that this node lacks.  Those writes may contain its
@@ -298,8 +271,9 @@ class LocalQueries:
         """
         durable = self._replica.durable
         return durable.closed is not durable.vv and any(
-            (is_paged(one.value) or count_groups(one.value))
+            has_rows(one.value)
             and not leq(one.upto, durable.vv)
+            and (is_paged(one.value) or count_groups(self._values.load(one).value))
             for one in chain(*keys)
         )
 
@@ -387,7 +361,10 @@ class LocalQueries:
         ]
         if selection.conflicts:
             entries = [
-                replace(entry, has_conflict=_has_conflict(siblings, wall_us))
+                replace(
+                    entry,
+                    has_conflict=_has_conflict(self._values.whole(siblings), wall_us),
+                )
                 if entry.siblings > 1
                 else entry
                 for entry, (_, siblings) in zip(entries, page.keys, strict=True)
@@ -426,7 +403,7 @@ class LocalQueries:
         )
 
     def entry(
-        self, key: str, siblings: Antichain, *, values: bool, wall_us: int = 0
+        self, key: str, siblings: Outlines, *, values: bool, wall_us: int = 0
     ) -> Entry:
         """
         Return the entry of a key for a listing or the change feed: the visible value of
@@ -435,8 +412,13 @@ class LocalQueries:
         :param wall_us: hides a value that has expired by then.
         :raises ValueDamaged: if another replica should be asked for the value.
         """
-        version = visible(siblings, wall_us=wall_us)
-        value = self._with_items(version) if version and values else b""
+        load = self._values.load
+        version, value = (
+            visible(siblings, wall_us=wall_us, load=load),
+            cast("bytes | None", b""),
+        )
+        if version and values:
+            value = self._with_items(version := load(version))
         if version is None or value is None:
             return Entry(key)
         return Entry(
@@ -452,7 +434,7 @@ class LocalQueries:
     def entry_with_patch(
         self,
         key: str,
-        siblings: Antichain,
+        siblings: Outlines,
         rows: list[str],
         *,
         above_bytes: int,
@@ -462,7 +444,7 @@ class LocalQueries:
         Return the entry of a key for the change feed.  A collection in pages with more
         than ``above_bytes`` has no items in it, but a patch for the written ``rows``.
         """
-        version = visible(siblings)
+        version = self._values.shown(siblings)
         value = version.value if version else None
         paging = State.of(value).history.paging if value and is_paged(value) else None
         if not (value and paging and paging.stored_bytes > above_bytes):
@@ -474,7 +456,7 @@ class LocalQueries:
         return replace(entry, value=CollectionChunk.of(value).pack()), patch
 
     def whole_entry(
-        self, key: str, siblings: Antichain, *, values: bool = True
+        self, key: str, siblings: Outlines, *, values: bool = True
     ) -> Entry:
         """
         Return the entry of a key with the values of all siblings, also the losing ones,
@@ -485,7 +467,7 @@ class LocalQueries:
         entry = self.entry(key, siblings, values=values)
         if len(siblings) < 2:
             return entry
-        versions, omitted = hidden_versions(siblings)
+        versions, omitted = hidden_versions(self._values.whole(siblings))
         hidden = [
             Hidden(value, _ttl(one)) if (value := self._unexpired(one)) else Hidden()
             for one in versions
@@ -507,7 +489,9 @@ class LocalQueries:
         """
         replica, key, wall_us = self._replica, request.key, self._wall_us()
         read = replica.read(key, request.payload, wall_us=wall_us)
-        siblings = list(competing(replica.antichains.durable(key)).values())
+        siblings = [
+            *competing(self._values.whole(replica.antichains.durable(key))).values()
+        ]
         won = winner(tuple(siblings))
         shown = _contributing(siblings, won) if won else []
         siblings.sort(key=lambda one: (one in shown, rank(one)), reverse=True)
@@ -609,7 +593,10 @@ def _has_conflict(stored: Antichain, wall_us: int) -> bool:
     return True
 
 
-def _ttl(version: Version) -> int:
+def _ttl(version: Outline) -> int:
+    """Return when a key expires; for an unread hash, no later than its last field."""
+    if not isinstance(version, Version):
+        return version.expires
     return key_expiry(version.value, version.expires)
 
 

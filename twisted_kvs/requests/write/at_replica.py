@@ -9,6 +9,7 @@ Rules: R3, write; R22, repeated requests; R52, long steps.
 from __future__ import annotations
 
 from attrs import define
+from msgspec.structs import replace
 from twisted.internet.task import deferLater
 
 from twisted_kvs.commands.meter import RunLong
@@ -23,10 +24,12 @@ from .coalescer import WriteCoalescer
 from .large_writes import LargeWrites
 from .long_writes import LongWrites
 from .prerequisites import Prerequisites
+from .replaced_values import LoadsReplaced
 from .retries import Retries
 
 LOCK_RETRY_S = 0.02
-"""The pause before a write is tried again whose key a long step has locked."""
+"""The pause before a write is tried again whose key a long step has locked, or which
+has more values to load."""
 
 
 @define(eq=False, repr=False, slots=False)
@@ -55,7 +58,9 @@ class ReplicaWrites:
                 return fetched
             request = fetched
         runtime = self._runtime
+        loads_until = runtime.now() + runtime.settings.redis_wait_s
         while True:
+            began = runtime.now()
             executing = self._coalescer.execute(request)
             # Set a timeout: the request has used some of its time, or was forwarded
             # with a short limit.
@@ -65,7 +70,12 @@ class ReplicaWrites:
                 return await executing.addTimeout(limit_s, runtime.clock, as_slow_disk)
             except RunLong:
                 return await self._long_writes.execute(request)
-            except NotReady:
+            except NotReady as error:
+                is_loading = isinstance(error, LoadsReplaced) and began < loads_until
+                if is_loading and not request.is_forwarded:
+                    # The request is making progress, so this time does not count.
+                    took_s = runtime.now() - began + LOCK_RETRY_S
+                    request = replace(request, deadline=request.deadline + took_s)
                 if runtime.now() + LOCK_RETRY_S > request.starts_by:
                     raise
             await deferLater(runtime.clock, LOCK_RETRY_S)

@@ -29,7 +29,7 @@ from twisted_kvs.core.replica.outcomes import Minted
 from twisted_kvs.core.replica.records.executed import LONG_BYTES_MAX, shortened
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.settings import LARGE_BYTES
-from twisted_kvs.core.versions import Antichain
+from twisted_kvs.core.versions import Outlines
 from twisted_kvs.replication.old_disks import OldDisks
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.requests.accepted import Accepted
@@ -42,7 +42,7 @@ from .acks import PendingAcks
 from .batch import OpenBatch, fail_all, with_unusable
 from .retries import NO_DIGEST
 
-OnMinted: TypeAlias = Callable[[OpenBatch, Mapping[str, Antichain]], None]
+OnMinted: TypeAlias = Callable[[OpenBatch, Mapping[str, Outlines]], None]
 """A hook that is called with each batch whose versions were just created, and with the
 siblings that its keys had before."""
 
@@ -71,14 +71,14 @@ class BatchWriter:
         """
         replica, committer = self.replica, self.committer
         first = batch.accepted[0].request
-        before: dict[str, Antichain] = {}
+        before: dict[str, Outlines] = {}
         if self.on_minted:
             before = {
                 key: replica.antichains.applied(key) for key, _, _ in batch.values
             }
         if batch.edited or batch.renewed:
             self.old_disks.before_changing(batch.values, batch.edited, batch.renewed)
-        missed = {key: replica.antichains.outline(key) for key in batch.missed}
+        missed = {key: replica.antichains.applied(key) for key in batch.missed}
         dating = None
         if batch.first_us is not None:
             derived = batch.edited | batch.renewed.keys()
@@ -122,8 +122,10 @@ class BatchWriter:
     def apply_long(self, batch: OpenBatch, long: LongBatch) -> None:
         """Apply the versions of a long step, and answer after the commit."""
         replica, committer = self.replica, self.committer
-        watched = batch.values if self.on_minted else ()
-        before = {key: long.snapshot.siblings(key) for key, _, _ in watched}
+        before: dict[str, Outlines] = {}
+        if self.on_minted:
+            keys = [*[key for key, _, _ in batch.values], *batch.unread]
+            before = {key: long.snapshot.siblings(key) for key in keys}
         batch.long_batch, last = long, long.apply()
         committer.expect(long.versions)
         executed = _executed(batch.accepted[0], [last], long.ts, 0)

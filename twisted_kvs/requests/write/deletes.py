@@ -36,7 +36,7 @@ from twisted_kvs.core.crdt.contents import has_field_ttls
 from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.replica.records.executed import is_forwarding_id
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.core.versions import Antichain, Version, visible
+from twisted_kvs.core.versions import Outline, Outlines
 from twisted_kvs.replication.compaction.compactor import Compactor
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.primary import PrimaryOrder
@@ -68,7 +68,7 @@ class Deletes:
         replica = self._replica
         return not write.checks_only and (
             replica.has_value(write.key)
-            or _may_have_expired_fields(replica.antichains.outline(write.key))
+            or _may_have_expired_fields(replica.antichains.applied(write.key))
             or self._door.lacks(request)
             or write.key in (request.options.hidden or ())
         )
@@ -84,7 +84,7 @@ class Deletes:
 
         :raises MustAskMembers: if the answer depends on the members.
         """
-        stored = self._replica.antichains.outline(key)
+        stored = self._replica.antichains.applied(key)
         if _may_have_expired_fields(stored):
             return False
         if _has_client_id(request) or self._door.lacks(request):
@@ -95,9 +95,10 @@ class Deletes:
         if not (is_sole_writer and self._finished_writes.has_all(request)):
             return False
         # A value that has expired here still shows at a node whose clock is behind.
-        return not (stored and visible(stored, wall_us=self._compactor.passed_us()))
+        passed_us = self._compactor.passed_us
+        return not (stored and self._replica.shows_value(stored, wall_us=passed_us()))
 
-    def may_renew(self, request: KeyRequest, version: Version) -> bool:
+    def may_renew(self, request: KeyRequest, version: Outline) -> bool:
         """
         Whether this node may write a value again with a new TTL, without the risk of
         reviving a value whose tombstone compaction has already removed.
@@ -124,6 +125,6 @@ def _has_client_id(request: KeyRequest) -> bool:
     return bool(request.options.id) and not is_forwarding_id(request.options.id)
 
 
-def _may_have_expired_fields(siblings: Antichain) -> bool:
+def _may_have_expired_fields(siblings: Outlines) -> bool:
     """Whether a renewal could show fields again, unless a delete removes them."""
     return any(has_field_ttls(version.value) for version in siblings)

@@ -12,14 +12,17 @@ from collections.abc import Awaitable
 from attrs import define
 from twisted.internet.defer import DeferredList
 
+from twisted_kvs.commands.node_state.step_context import UnreadValue
+from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.messages.results import Result
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica.operations.long_batch import LongBatch
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.settings import LARGE_BYTES
+from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.eviction.evictor import Evictor
 from twisted_kvs.replication.primary import PrimaryOrder
-from twisted_kvs.requests.accepted import Accepted
+from twisted_kvs.requests.accepted import Accepted, NewValue
 from twisted_kvs.requests.execution.long_steps import LongStep
 from twisted_kvs.requests.queues.blocked_pops import BlockedPopServer
 from twisted_kvs.requests.request import KeyRequest
@@ -63,7 +66,7 @@ class LongBatches:
             self._replica, step.snapshot, edits.writer, editor, payload
         )
         try:
-            if values:
+            if edits.count:
                 await self._mint(step, versions, edits, is_staged=is_staged)
 
             def add(accepted: Accepted) -> bool:
@@ -71,12 +74,12 @@ class LongBatches:
                 if context.list_reads is not None:
                     context.list_reads.end_step()
                 accepted.record_list_reads(context.list_reads)
-                if values:
+                if edits.count:
                     batch.accepted, batch.values = [accepted], values
                     self._batch_writer.apply_long(batch, versions)
                     # Wake blocked clients now, so that no other pop overtakes them.
                     self._pop_server.wake_all()
-                return bool(values)
+                return bool(edits.count)
 
             answer = self._executor.execute_as(request, add)
         finally:
@@ -99,22 +102,27 @@ class LongBatches:
         batch, values = edits.batch, edits.values
         replica, committer = self._replica, self._committer
         old_disks = self._batch_writer.old_disks
-        for key, _, _ in () if step.snapshot.had_all else values:
+        keys = [*[key for key, _, _ in values], *batch.unread]
+        for key in () if step.snapshot.had_all else keys:
             await step.wait_for_time()
             versions.follow(key)
         ts = self._runtime.wall_clock.own_us()
-        versions.begin(len(values), ts=ts, staged=is_staged, first_us=batch.first_us)
+        versions.begin(len(keys), ts=ts, staged=is_staged, first_us=batch.first_us)
         self._evictor.charge(batch.size, values)
         commit, part_max = 0, 2 * self._runtime.settings.fold_versions
-        for at, write in enumerate(values):
+        for at, key in enumerate(keys):
             await step.wait_for_time()
             if at % _PREFETCHED_KEYS == 0:
-                upcoming = values[at : at + _PREFETCHED_KEYS]
-                replica.antichains.prepare([key for key, _, _ in upcoming])
+                replica.antichains.prepare(keys[at : at + _PREFETCHED_KEYS])
+            if at < len(values):
+                write = values[at]
+            else:
+                write = _renewal(step, batch.unread[key])
+                self._evictor.charge(0, [write])  # The key may get its first TTL.
             old_disks.before_changing([write], batch.edited, batch.renewed)
             versions.mint(write, batch.renewed, batch.edited)
             is_full = len(versions.versions) >= part_max or versions.size > LARGE_BYTES
-            if is_staged and (is_full or at == len(values) - 1):
+            if is_staged and (is_full or at == len(keys) - 1):
                 await committer.durable(commit)
                 await step.wait(0)
                 await step.wait_for_keys([one.key for one in versions.versions])
@@ -128,3 +136,11 @@ class LongBatches:
             while self._primary_order.is_handing_over:
                 await step.wait(POLL_MAX_S)
         await step.wait_for_keys([one.key for one in versions.versions])
+
+
+def _renewal(step: LongStep, renewed: UnreadValue) -> NewValue:
+    """Return the write of a new TTL, with the value that it keeps."""
+    version = step.snapshot.load(renewed.shown)
+    if version.value == DAMAGED:
+        raise ValueDamaged("a value is damaged on the disk of this node")
+    return version.key, version.value, renewed.expires

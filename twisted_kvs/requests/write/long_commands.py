@@ -17,11 +17,12 @@ from twisted_kvs.commands.meter import paced
 from twisted_kvs.commands.node_state.step_context import StepContext
 from twisted_kvs.core.errors import NotPrimary
 from twisted_kvs.core.replica.crdt_editor import CrdtEditor
+from twisted_kvs.core.replica.operations.step_snapshot import MustRestart
 from twisted_kvs.core.replica.records.writers import Writer
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.accepted import NewValue
-from twisted_kvs.requests.execution.long_steps import Interrupted, LongStep, MustRestart
+from twisted_kvs.requests.execution.long_steps import Interrupted, LongStep
 from twisted_kvs.requests.freshness.finished_writes import (
     FinishedWrites,
     MustAskMembers,
@@ -52,6 +53,11 @@ class LongEdits(Struct, frozen=True, kw_only=True):
     editor: CrdtEditor
     replies: list[bytes]
     values: list[NewValue]
+
+    @property
+    def count(self) -> int:
+        """The number of the step's writes."""
+        return len(self.values) + len(self.batch.unread)
 
 
 @define(eq=False, repr=False, slots=False)

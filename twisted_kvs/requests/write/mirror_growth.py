@@ -22,7 +22,6 @@ from twisted_kvs.core.keys.link_rules import is_record
 from twisted_kvs.core.keys.rows import head_of, rows_of
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.values import EMPTIED, merges
-from twisted_kvs.core.versions import visible
 from twisted_kvs.eviction.evictor import has_rows
 from twisted_kvs.requests.accepted import Accepted, NewValue
 from twisted_kvs.storage.api import OUTLINES_MAX
@@ -52,9 +51,11 @@ class MirrorGrowth:
         # A large value that is replaced as a whole frees the rows with its elements.
         # Count them as freed now, although they are removed later.
         for write in [w for w in accepted.request.writes if w.key in written]:
-            siblings = self._replica.antichains.outline(write.key)
-            shown = visible(siblings, wall_us=batch.wall_us)
-            if shown and has_rows(shown) and not is_appended(write.value):
+            siblings = self._replica.antichains.applied(write.key)
+            is_replaced = any(map(has_rows, siblings)) and not is_appended(write.value)
+            if is_replaced and self._replica.shows_value(
+                siblings, wall_us=batch.wall_us
+            ):
                 sizes = self._row_bytes(write.key, rows_left)
                 growth -= sum([sizes[row] for row in sizes if row not in written])
                 rows_left -= len(sizes)
@@ -62,22 +63,24 @@ class MirrorGrowth:
 
     def _of_value(self, new: NewValue, batch: OpenBatch) -> int:
         (key, value, expires), replica, wall_us = new, self._replica, batch.wall_us
-        old_bytes = readable_bytes(replica.antichains.outline(key), wall_us)
+        old_bytes = readable_bytes(replica.antichains.applied(key), wall_us)
         if not value or expires == EMPTIED:
             return -old_bytes
         if not merges(value) or head_of(key) != key:
             return value_bytes(key, len(value)) - old_bytes
-        siblings = replica.antichains.applied(key)
+        siblings, values = replica.antichains.applied(key), replica.antichains.values
         if key not in batch.edited:
             value = (
-                replica.editor.replacing(siblings, value, expires, wall_us)[0] or b""
+                replica.editor.replacing(
+                    values.remains(siblings), value, expires, wall_us
+                )[0]
+                or b""
             )
         growth = value_bytes(key, len(value)) - old_bytes
         # The history of a CRDT grows with each new writer.  Do not count that, or a
         # full cluster would refuse an update that is no larger than the old value.
-        old = visible(siblings, wall_us=wall_us)
-        is_history = growth > 0 and old and _has_no_more(value, old.value)
-        return 0 if is_history else growth
+        old = values.shown(siblings, wall_us=wall_us) if growth > 0 else None
+        return 0 if old and _has_no_more(value, old.value) else growth
 
     def _row_bytes(self, head: str, count: int) -> dict[str, int]:
         prefix = rows_of(head)

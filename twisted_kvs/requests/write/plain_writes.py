@@ -10,7 +10,7 @@ from __future__ import annotations
 from attrs import define
 
 from twisted_kvs.commands.list_chunks import write_chunks
-from twisted_kvs.core.errors import KeyLocked, KVSError, StorageFull
+from twisted_kvs.core.errors import KeyLocked, KVSError, StorageFull, TooLarge
 from twisted_kvs.core.gc.usage import readable_bytes, value_bytes
 from twisted_kvs.core.keys.link_rules import is_record
 from twisted_kvs.core.queries.linked_keys import LinkedKeys
@@ -21,9 +21,11 @@ from twisted_kvs.requests.execution.long_steps import LongSteps
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.runtime.environment import Runtime
 
+from .batch import values_of
 from .batcher import Batcher
 from .deletes import Deletes
 from .link_writes import LinkWrites
+from .replaced_values import load_replaced
 from .step_contexts import StepContexts
 
 
@@ -40,6 +42,19 @@ class PlainWrites:
     _deletes: Deletes
     _link_writes: LinkWrites
     _batcher: Batcher
+
+    def load_replaced(self, request: KeyRequest) -> KVSError | None:
+        """
+        Load what a request's writes and conditions need of the values that they
+        replace; return the error if that is too much.
+
+        :raises LoadsReplaced: if the request must try again, to load the rest.
+        """
+        try:
+            load_replaced(self._replica.antichains, request.writes)
+        except TooLarge as error:
+            return error
+        return None
 
     def refusal(self, request: KeyRequest) -> KVSError | None:
         """
@@ -74,11 +89,11 @@ class PlainWrites:
         """Whether the writes of a request take more space than they free."""
         if request.options.link.for_mirror:
             return False  # ``Room`` decides, once the chunks are in stored form.
-        outline = self._replica.antichains.outline
+        applied = self._replica.antichains.applied
         wall_us = self._runtime.wall_us()
         growths = (
             value_bytes(write.key, len(write.value or b""))
-            - readable_bytes(outline(write.key), wall_us)
+            - readable_bytes(applied(write.key), wall_us)
             for write in request.writes
             if not write.checks_only
             and not (request.options.link.is_owner and is_record(write.key))
@@ -107,7 +122,9 @@ class PlainWrites:
             edits = write_chunks(self._step_contexts.of(request, batch), values)
             # The rows come last: the answer numbers the versions by the writes.
             merged = {key: (value, expires) for key, value, expires in values}
-            merged |= {key: edit.held or (None, 0) for key, edit in edits.items()}
+            merged |= {
+                key: (value, end) for key, value, end in values_of(edits.items())
+            }
             accepted.values = [(key, *held) for key, held in merged.items()]
             batch.classify(edits.items())
         if missing and self._deletes.is_blind(request):

@@ -61,7 +61,7 @@ class StagedCopies:
         settings, dot, wait_s = runtime.settings, result.executed.last, POLL_S
         wanted = max(settings.write_copies, batch.accepted[0].request.options.copies)
         until = runtime.now() + settings.push_ack_s + transfer_s(batch.size)
-        until += _PULLED_S * len(batch.values)
+        until += _PULLED_S * (len(batch.values) + len(batch.unread))
         while replica_set.copies(dot) < wanted and runtime.now() < until:
             lacking = set(replica_set.serving_peers()) - set(replica_set.holders(dot))
             near = sorted(filterfalse(self._members.sites.is_distant, lacking))

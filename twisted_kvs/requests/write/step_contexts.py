@@ -27,7 +27,7 @@ from twisted_kvs.core.replica.records.executed import (
     split_forwarding_id,
 )
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.core.versions import Antichain
+from twisted_kvs.core.versions import Outlines
 from twisted_kvs.eviction.evictor import Evictor
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.execution.long_steps import LongSteps
@@ -133,13 +133,9 @@ def _dating_after_reads(state: StateReader, batch: OpenBatch) -> StateReader:
     value has both letters, and must not lose against the first try, which lacks ``b``.
     """
 
-    def read(siblings_of: Callable[[str], Antichain], key: str) -> Antichain:
-        siblings = siblings_of(key)
+    def read(key: str) -> Outlines:
+        siblings = state.siblings(key)
         batch.first_us = max([batch.first_us or 0, *[one.ts + 1 for one in siblings]])
         return siblings
 
-    return replace(
-        state,
-        siblings=partial(read, state.siblings),
-        outline=partial(read, state.outline),
-    )
+    return replace(state, siblings=read)

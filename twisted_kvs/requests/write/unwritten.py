@@ -110,8 +110,8 @@ class UnwrittenAnswers:
             # No ETag: the client may not even have the right to read.
             return Rejected.of(error, seen)
         wall_us = self._runtime.wall_us()
-        read = replica.read(keys[error.at or 0], payload, wall_us=wall_us)
-        failed = Rejected.of(error, seen, read.etag)
+        etag = replica.etag(keys[error.at or 0], wall_us=wall_us, durable=True)
+        failed = Rejected.of(error, seen, etag)
         return msgspec.structs.replace(failed, fresh=self._standing.is_fresh)
 
     async def _repeated(

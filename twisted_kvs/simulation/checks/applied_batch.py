@@ -10,22 +10,25 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from twisted_kvs.core.causality import VersionVector
-from twisted_kvs.core.versions import Antichain, Version, insert
+from twisted_kvs.core.versions import Antichain, Outlines, Version, insert
+from twisted_kvs.requests.accepted import Accepted
 from twisted_kvs.requests.write.batch import OpenBatch
 from twisted_kvs.simulation.model.oracle import joined
 from twisted_kvs.simulation.world.cluster import Process
+from twisted_kvs.simulation.world.values import applied_values, whole
 
 
 class AppliedBatch:
     """One batch, in the turn in which its node has applied it."""
 
     def __init__(
-        self, process: Process, batch: OpenBatch, before: Mapping[str, Antichain]
+        self, process: Process, batch: OpenBatch, before: Mapping[str, Outlines]
     ) -> None:
         """:param before: the siblings that the batch has found at its keys."""
-        self.process, self.batch, self.before = process, batch, before
+        self.process, self.batch, node = process, batch, process.node
+        self.before = {key: whole(node, found) for key, found in before.items()}
         replica = process.node.replica
-        self._read = replica.antichains.applied
+        self._read = applied_values(node)
         self.vv: VersionVector = replica.applied.vv
         """The version vector of the writes that the batch has seen or made."""
         self.had_all = replica.has_all()
@@ -41,9 +44,14 @@ class AppliedBatch:
                 [self.long_versions[key]] = [
                     v for v in self._read(key) if v.actor == actor
                 ]
-            self._read, self.had_all = long.snapshot.siblings, long.snapshot.had_all
+            self._read = lambda key: whole(node, long.snapshot.siblings(key))
+            self.had_all = long.snapshot.had_all
             self.vv = joined(long.snapshot.frontier.vv, {actor: last})
             self.wall_us, self.ts = batch.wall_us, long.ts
+
+    def keys_of(self, accepted: Accepted) -> list[str]:
+        """Return the keys that one request of the batch has written."""
+        return [*[key for key, _, _ in accepted.values], *self.batch.unread]
 
     def siblings_before(self, key: str) -> Antichain:
         """Return the siblings of any key before the batch."""

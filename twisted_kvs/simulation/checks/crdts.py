@@ -86,6 +86,7 @@ from twisted_kvs.simulation.model.oracle import (
 )
 from twisted_kvs.simulation.violation import checking
 from twisted_kvs.simulation.world.cluster import Process
+from twisted_kvs.simulation.world.disk import SimulatedDisk
 from twisted_kvs.simulation.world.redis_calls import renews
 
 from .applied_batch import AppliedBatch
@@ -724,9 +725,13 @@ class CrdtChecks:
                     self._model_of(write.dot).missed.update(versions)
 
     def _check_key(self, replica: Replica, key: str) -> None:
-        state, siblings = replica.applied, replica.antichains.applied(key)
-        known = self._known(key, state.vv)
-        read = replica.antichains.applied
+        disk = replica._reader
+        assert isinstance(disk, SimulatedDisk)
+
+        def read(name: str) -> Antichain:
+            return disk.whole(replica.antichains.applied(name))
+
+        siblings, known = read(key), self._known(key, replica.applied.vv)
         fingerprint = (*[v.dot for v in siblings], *known, *self._pages.dots(key, read))
         if not known or fingerprint in self._judged_states:
             return

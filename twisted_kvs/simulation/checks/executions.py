@@ -43,7 +43,7 @@ class Executions:
         written = [
             (key, done)
             for done in applied.batch.accepted
-            for key, _, _ in done.values
+            for key in applied.keys_of(done)
             if done.request.options.steps or key in KEYS or key in RACED_KEYS
             if not is_internal(key)
         ]

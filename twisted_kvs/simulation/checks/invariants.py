@@ -37,7 +37,7 @@ from twisted_kvs.core.causality import Dot, VersionVector, leq
 from twisted_kvs.core.gc.bulk_seals import BulkSeal, is_bulk
 from twisted_kvs.core.replica.outcomes import Frontier
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.core.versions import Antichain, Version
+from twisted_kvs.core.versions import Antichain, Load, Outline, Outlines, Version
 from twisted_kvs.simulation.model.oracle import (
     Oracle,
     Write,
@@ -48,6 +48,7 @@ from twisted_kvs.simulation.model.oracle import (
 )
 
 ReadKey = Callable[[str], Antichain]
+_Lookup = Callable[[str], Outlines]
 NO_KEYS = frozenset[str]()
 
 
@@ -109,9 +110,10 @@ class Invariants:
             replica.applied_floor,
             replica.durable,
         )
-        pending = replica.antichains
-        self._check_state(replica.applied, pending.applied, foreign)
-        self._check_state(replica.durable, pending.durable, foreign)
+        # Load from the store: a cache could hide that a value was erased too early.
+        pending, load = replica.antichains, replica._reader.load
+        self._check_state(replica.applied, pending.applied, load, foreign)
+        self._check_state(replica.durable, pending.durable, load, foreign)
         self.demand_closed(joined(replica.applied.clock, replica.applied.vv), foreign)
         self.demand_closed(replica.durable.clock, foreign)
         for actor, counter in replica.durable.vv.items():
@@ -140,7 +142,7 @@ class Invariants:
             self._closed_vectors.add(frozen)
 
     def _check_state(
-        self, state: Frontier, read: ReadKey, foreign: frozenset[str]
+        self, state: Frontier, read: _Lookup, load: Load, foreign: frozenset[str]
     ) -> None:
         assert leq(state.floor, state.vv), f"the floor is above VV: {state}"
         vv, floor = frozenset(state.vv.items()), frozenset(state.floor.items())
@@ -164,7 +166,7 @@ class Invariants:
             shown = self._live_by_inputs.get(inputs)
             if shown is None:
                 for version in siblings:
-                    self._check_value(version, foreign)
+                    self._check_value(load(version), foreign)
                 shown = self._live_by_inputs[inputs] = self._check_key(
                     key, siblings, state
                 )
@@ -173,7 +175,7 @@ class Invariants:
         assert known == live, f"equal VV {state.vv}, but different live versions"
 
     def _check_key(
-        self, key: str, versions: Antichain, state: Frontier
+        self, key: str, versions: Outlines, state: Frontier
     ) -> frozenset[Dot]:
         """Check the siblings of a key; return their dots, without those of seals."""
         vv, writes = dict(state.vv.items()), self.oracle.by_key[key]
@@ -211,7 +213,7 @@ class Invariants:
             is_same = BulkSeal.of(version)[1:] == (floor, own_keys)
         assert is_same, f"{version} differs from what was minted: {value!r}"
 
-    def _as_minted(self, version: Version, floor: VersionVector) -> Write:
+    def _as_minted(self, version: Outline, floor: VersionVector) -> Write:
         write = self.oracle.writes[version.dot]
         is_same = version.ts == write.ts and version.evicted == write.evicted
         forgotten = not version.past and leq({**write.past, **dict([write.dot])}, floor)

@@ -12,6 +12,7 @@ from twisted_kvs.core.crdt.contents import has_field_ttls
 from twisted_kvs.core.keys.databases import BEFORE_ENCODED, database_and_name
 from twisted_kvs.core.versions import visible
 from twisted_kvs.node import Node
+from twisted_kvs.simulation.world.values import whole
 from twisted_kvs.storage.api import END
 
 
@@ -31,7 +32,7 @@ def check_key_counts(node: Node) -> None:
             # A merged hash may expire at a time that none of its siblings has.  The
             # store then counts the key until the primary has written it again.
             passed_us = max([v.expires for v in siblings if v.expires <= wall_us] + [0])
-        if winner := visible(siblings, wall_us=passed_us):
+        if winner := visible(whole(node, siblings), wall_us=passed_us):
             database, _ = database_and_name(key)
             listed[database, "keys"] += 1
             listed[database, "expiring"] += bool(winner.expires)

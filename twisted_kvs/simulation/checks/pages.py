@@ -46,6 +46,7 @@ from twisted_kvs.simulation.model.jobs import SCORED
 from twisted_kvs.simulation.model.oracle import Write
 from twisted_kvs.simulation.violation import checking
 from twisted_kvs.simulation.world.cluster import Process
+from twisted_kvs.simulation.world.values import applied_values, durable_values
 
 from .facts import Facts
 from .invariants import ReadKey
@@ -169,10 +170,16 @@ class PageChecks:
                 antichains = process.node.replica.antichains
                 for key in self._names:
                     self._check(
-                        process, key, antichains.applied, antichains.applied_rows
+                        process,
+                        key,
+                        applied_values(process.node),
+                        antichains.applied_rows,
                     )
                     self._check(
-                        process, key, antichains.durable, antichains.durable_rows
+                        process,
+                        key,
+                        durable_values(process.node),
+                        antichains.durable_rows,
                     )
 
     def _check(self, process: Process, key: str, read: ReadKey, rows: RowIndex) -> None:
@@ -230,13 +237,13 @@ class PageChecks:
         replicas = [p for p in self._cluster.processes if p.node.members.is_replica]
         wall_us = min(process.node.runtime.wall_us() for process in replicas)
         for process in replicas:
-            read = process.disk.versions
+            read = process.disk.stored
             for key in self._oracle.crdt_keys - set(process.foreign):
                 whole = self.whole(visible(read(key), wall_us=wall_us), read) or b""
                 if min(expiries_of(whole).values(), default=inf) < wall_us - DROPPED_US:
                     return f"{process.name} keeps an expired field of {key}"
             for key in self.rows.keys() - process.foreign:
-                if found := self._unswept(key, process.disk.versions):
+                if found := self._unswept(key, process.disk.stored):
                     return f"{process.name} keeps {found} of {key}"
         return None
 

@@ -58,7 +58,7 @@ class SecondTryChecks:
     def on_batch(self, applied: AppliedBatch) -> None:
         """Record the tries in a batch that a node has just written."""
         for accepted in applied.batch.accepted:
-            for key, _, _ in accepted.values if accepted.request.options.id else ():
+            for key in applied.keys_of(accepted) if accepted.request.options.id else ():
                 self._record(applied, accepted, key)
 
     def _record(self, applied: AppliedBatch, accepted: Accepted, key: str) -> None:

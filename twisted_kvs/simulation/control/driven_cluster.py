@@ -21,6 +21,7 @@ from twisted_kvs.simulation.world.redis_client import (
     SimulatedRedisClient,
     encode_command,
 )
+from twisted_kvs.simulation.world.values import applied_values
 
 from .plans import PROXY, REPLICAS, Command, ComparisonPlan, Phase
 
@@ -112,7 +113,7 @@ class DrivenCluster:
     def value(self, at: int, key: str) -> bytes | None:
         """Return the stored form of the value that a replica shows."""
         name = self._names[self._plan.site(at)]
-        siblings = self.cluster.nodes[name].replica.antichains.applied(key)
+        siblings = applied_values(self.cluster.nodes[name])(key)
         shown = visible(siblings, wall_us=self.cluster.nodes[name].runtime.wall_us())
         return shown.value if shown else None
 

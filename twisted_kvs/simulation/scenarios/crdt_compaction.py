@@ -18,6 +18,7 @@ from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.violation import Violation
 from twisted_kvs.simulation.workloads.crdt_clients import NAMES, CrdtClients
 from twisted_kvs.simulation.world.cluster import Process
+from twisted_kvs.simulation.world.values import durable_values
 
 from .replication import COMPACTED_S, REPLICATED_S, REPORTED_S
 
@@ -166,7 +167,7 @@ class CrdtScenarios:
         self._advance(PULLED_S)
         for process in self._testbed.cluster.processes:
             if process in witnesses and process.node.replica.holds_all:
-                read = process.node.replica.antichains.durable
+                read = durable_values(process.node)
                 whole = self._testbed.monitor.pages.whole(visible(read(name)), read)
                 self._testbed.events["changed in an old backup"] += 1
                 if "x" in numbers_of(whole):

@@ -117,7 +117,7 @@ class EvictionScenarios:
         for _ in range(6):
             testbed.cluster.advance(1)
             for name in nodes:
-                siblings = testbed.cluster.disks[name].versions(clients.key(key))
+                siblings = testbed.cluster.disks[name].stored(clients.key(key))
                 testbed.monitor.evictions.check_no_loss(siblings)
 
     def _evict(self, node: int, key: str) -> None:

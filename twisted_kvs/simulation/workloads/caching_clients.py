@@ -28,6 +28,7 @@ from twisted_kvs.simulation.world.redis_client import (
     SimulatedRedisClient,
     encode_command,
 )
+from twisted_kvs.simulation.world.values import durable_values
 
 from .clients import Clients
 
@@ -161,7 +162,7 @@ class CachingClients:
         ]
 
     def _may_show(self, process: Process, key: str, value: object) -> bool:
-        version = visible(process.node.replica.antichains.durable(key))
+        version = visible(durable_values(process.node)(key))
         if version is None or version.value is None:
             return value is None
         if version.value == DAMAGED or merges(version.value):

@@ -36,6 +36,7 @@ from twisted_kvs.node import Node
 from twisted_kvs.simulation.model.oracle import covered
 from twisted_kvs.simulation.testbed import Testbed
 from twisted_kvs.simulation.violation import checking
+from twisted_kvs.simulation.world.values import durable_values, whole
 
 PAGES_MAX = 1000
 """The most pages that a reader may need to catch up with the feed of an idle node."""
@@ -157,12 +158,12 @@ class Readers:
             reader.copy.clear()
         received = EMPTY if page.reset or since is None else since.seen
         for key, siblings in page.keys:
-            version = visible(siblings)
+            version = visible(whole(node, siblings))
             if is_strict and key not in self._oracle.crdt_keys:
                 shown_dot = None if version is None else version.dot
                 self._oracle.demand_shown(key, received, shown_dot)
             reader.copy.pop(key, None)
-            if value := self._pages.whole(version, node.replica.antichains.durable):
+            if value := self._pages.whole(version, durable_values(node)):
                 reader.copy[key] = value
         self._events["feed pages"] += 1
         if page.live:
@@ -175,7 +176,7 @@ class Readers:
     def _shown(self, node: Node, prefix: str) -> dict[str, bytes | None]:
         keys = [key for key in self._oracle.by_key if key.startswith(prefix)]
         keys = [key for key in keys if not is_internal(key)]
-        read = node.replica.antichains.durable
+        read = durable_values(node)
         found = {key: self._pages.whole(visible(read(key)), read) for key in keys}
         return {key: value for key, value in found.items() if value}
 

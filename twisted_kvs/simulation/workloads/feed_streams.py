@@ -18,6 +18,7 @@ from twisted_kvs.core.versions import visible
 from twisted_kvs.node import Node
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.violation import checking
+from twisted_kvs.simulation.world.values import durable_values
 
 from .clients import Clients
 
@@ -51,7 +52,7 @@ class FeedStreams:
 
         def have_caught_up() -> bool:
             replicas = filter(testbed.has_all, cluster.nodes.values())
-            shown = [visible(one.replica.antichains.durable(name)) for one in replicas]
+            shown = [visible(durable_values(one)(name)) for one in replicas]
             values = {one and one.value for one in shown}
             return all(copy.get(name) in values for copy in copies)
 

@@ -47,7 +47,7 @@ def not_compacted(
         if not node.members.is_replica:
             continue
         for key in keys:
-            siblings = cluster.disks[node.me].versions(key)
+            siblings = cluster.disks[node.me].stored(key)
             shown = winner(siblings)
             is_deleted = deletes and shown is not None and shown.is_over(0)
             # Allow the siblings of an eviction their pasts: these decide the winner.

@@ -21,7 +21,7 @@ drives its copy.  The tests are in ``tests/storage/sqlite/test_frozen.py``.
 from __future__ import annotations
 
 import tempfile
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
 from itertools import groupby
 from operator import itemgetter
@@ -30,14 +30,16 @@ from typing import NamedTuple
 
 import apsw
 
+from twisted_kvs.core import unread
 from twisted_kvs.core.causality import Dot, VersionVector
 from twisted_kvs.core.replica.reader import Change, VersionReader
-from twisted_kvs.core.versions import Antichain, Version, maximal
+from twisted_kvs.core.versions import Outline, Outlines, Version
 from twisted_kvs.storage.api import SnapshotLost
 from twisted_kvs.storage.faults import is_damage
 
 from .damage import reads
-from .queries.lookups import KEYS, STORED_OF_KEY, FoundRow, from_key
+from .queries.lookups import KEYS, from_key
+from .queries.outlines import RowReader
 from .queries.scans import changed_keys
 from .snapshot import SqliteSnapshot
 from .tables.columns import ActorNumbers
@@ -104,6 +106,10 @@ class FrozenStore(VersionReader):
         if self._is_copied and self._copy is not None:
             return self._copy
         return self._snapshot.connection
+
+    @property
+    def _rows(self) -> RowReader:
+        return RowReader(self._connection, self._actors)
 
     def copy_slice(self) -> bool:
         """
@@ -175,19 +181,16 @@ class FrozenStore(VersionReader):
     # The methods of ``VersionReader``.
 
     @reads
-    def versions(self, key: str) -> Antichain:
-        connection = self._connection
-        stored = connection.execute_alone(STORED_OF_KEY, (key,))
-        return self._visible(key, connection.with_logged(key, stored))
+    def versions(self, key: str) -> Outlines:
+        rows = self._rows
+        return rows.visible(key, rows.rows_of(key), self._tally)
 
-    def versions_of(self, keys: Sequence[str]) -> Mapping[str, Antichain]:
+    def versions_of(self, keys: Sequence[str]) -> Mapping[str, Outlines]:
         return {key: self.versions(key) for key in keys}
 
-    def outline(self, key: str) -> Antichain:
-        return self.versions(key)
-
-    def with_value(self, version: Version) -> Version:
-        return version
+    @reads
+    def load(self, outline: Outline) -> Version:
+        return self._rows.load(outline)
 
     @reads
     def keys(self, first: str, count: int) -> list[str]:
@@ -195,14 +198,16 @@ class FrozenStore(VersionReader):
 
     def listed(
         self, first: str, *, values: bool = True, deleted: bool = True
-    ) -> Iterator[tuple[str, Antichain]]:
+    ) -> Iterator[tuple[str, Outlines]]:
         # To skip deleted keys needs the ``SiblingFilter``, which is of a later commit.
         assert deleted
         query = from_key(values=values, deleted=True, by_liveness=self._by_liveness)
         try:
-            with closing(self._connection.execute(query, (first,))) as found:
+            with closing(
+                self._connection.execute(query, (first, unread.LONG_BYTES))
+            ) as found:
                 for key, rows in groupby(found, itemgetter(7)):
-                    yield key, self._visible(key, rows)
+                    yield key, self._rows.visible(key, rows, self._tally, values=values)
         except apsw.Error as error:
             if is_damage(error):
                 self.cannot_read(error)
@@ -222,13 +227,6 @@ class FrozenStore(VersionReader):
     def count_graves(self) -> int:
         return int(self._connection.execute("SELECT count(*) FROM gone").get)
 
-    def staged(self, stage: int, key: str) -> Antichain:
+    def staged(self, stage: int, key: str) -> Outlines:
         """Return nothing: no further stage ever becomes visible here."""
         return ()
-
-    def _visible(self, key: str, rows: Iterable[FoundRow]) -> Antichain:
-        tally, unpack, connection = self._tally, self._actors.unpack, self._connection
-        found = [unpack(key, r[:6], connection) for r in rows if tally.shows(r[6])]
-        if tally.active_fences:
-            found = [one for one in found if not tally.excludes(one.dot)]
-        return tuple(found) if len(found) < 2 else maximal(found)

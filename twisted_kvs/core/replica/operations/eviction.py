@@ -48,8 +48,10 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import (
     SEAL_TS,
-    Antichain,
     Evicted,
+    Load,
+    Outline,
+    Outlines,
     Version,
     count_siblings,
     has_crdt,
@@ -63,7 +65,7 @@ _Removal: TypeAlias = tuple[tuple[str, bytes | None, int], int, Evicted]
 
 
 def evict(
-    replica: Replica, shown: Sequence[Version], stable: VersionVector
+    replica: Replica, shown: Sequence[Outline], stable: VersionVector
 ) -> list[Version]:
     """
     Evict keys, and return the new versions.
@@ -78,13 +80,15 @@ def evict(
     return _remove(replica, [_eviction(replica, won, stable) for won in safe])
 
 
-def _may_return_in_part(replica: Replica, shown: Version) -> bool:
+def _may_return_in_part(replica: Replica, shown: Outline) -> bool:
     """
     Return whether a concurrent write could bring back only a part of a value.  That can
     happen while its pages are moving from one tree of pages to another.
     """
+    if not is_paged(shown.value):
+        return False
     with suppress(ValueDamaged):
-        trees = trees_of(State.of(shown.value).items) if is_paged(shown.value) else ()
+        trees = trees_of(State.of(replica.antichains.values.load(shown).value).items)
         return len(trees) > 1 and not replica.is_stable(shown.key)
     return False
 
@@ -98,9 +102,12 @@ def free_expired(replica: Replica, keys: list[str], passed_us: int) -> list[Vers
     """
     removals: list[_Removal] = []
     replica.antichains.prepare(keys)
+    load = replica.antichains.values.load
     for siblings in map(replica.antichains.applied, keys):
-        won = visible(siblings) if count_siblings(siblings) == 1 else None
-        if won and won.value and won.is_over(passed_us) and may_free(won.value):
+        won = visible(siblings, load=load) if count_siblings(siblings) == 1 else None
+        if not won or merges(won.value) or not won.is_over(passed_us):
+            continue
+        if (won := load(won)).value and may_free(won.value):
             write = won.key, pack_freed(won.value, won.expires), EMPTIED
             removals.append((write, won.ts, _evicted_versions(siblings)))
     return _remove(replica, removals)
@@ -108,7 +115,7 @@ def free_expired(replica: Replica, keys: list[str], passed_us: int) -> list[Vers
 
 def empty_head(replica: Replica, key: str) -> list[Version]:
     """Delete a collection whose pages are all gone; a concurrent addition stays."""
-    siblings = replica.antichains.applied(key)
+    siblings = replica.antichains.values.whole(replica.antichains.applied(key))
     if won := visible(siblings):
         (draft := replica.editor.begin(siblings, won.ts)).empty()
         write = key, draft.close(), draft.state.expires
@@ -138,11 +145,11 @@ def _remove(replica: Replica, removals: list[_Removal]) -> list[Version]:
     return versions
 
 
-def _eviction(replica: Replica, shown: Version, stable: VersionVector) -> _Removal:
+def _eviction(replica: Replica, shown: Outline, stable: VersionVector) -> _Removal:
     key, ts_below = shown.key, max(shown.ts - 1, 0)
     siblings = replica.antichains.applied(key)
     if has_crdt(siblings):
-        value = replica.editor.forgetting(shown)
+        value = replica.editor.forgetting(replica.antichains.values.load(shown))
         return (key, value, EMPTIED), ts_below, ()
     # Write a seal (a final tombstone) at once if every member has the value: no older
     # write can still arrive.
@@ -151,11 +158,11 @@ def _eviction(replica: Replica, shown: Version, stable: VersionVector) -> _Remov
     return (key, None, 0), ts_below, _evicted_versions(siblings)
 
 
-def _evicted_versions(siblings: Antichain) -> Evicted:
+def _evicted_versions(siblings: Outlines) -> Evicted:
     return tuple(sorted({one for v in siblings for one in stands_for(v, siblings)}))
 
 
-def is_evicting(version: Version) -> bool:
+def is_evicting(version: Outline, load: Load) -> bool:
     """
     Return whether an eviction has written a version.
 
@@ -167,7 +174,10 @@ def is_evicting(version: Version) -> bool:
         is_marked = version.expires == EMPTIED
         return is_marked if version.is_seal else bool(version.evicted) and not is_marked
     with suppress(ValueDamaged):
-        return version.expires == EMPTIED and not State.of(version.value).history.seen
+        return (
+            version.expires == EMPTIED
+            and not State.of(load(version).value).history.seen
+        )
     return False
 
 
@@ -179,20 +189,22 @@ def has_deferred_delete(value: bytes | None) -> bool:
     return False
 
 
-def winning_eviction(siblings: Antichain) -> Version | None:
+def winning_eviction(siblings: Outlines, load: Load) -> Outline | None:
     """
     Return the winner of a key that has only seals and evictions of plain values.
 
     The eviction of a CRDT must stay: without its ``History.generation``, a process
     could use an old writer id again.
     """
-    won = None if has_crdt(siblings) else winner(siblings)
+    won = None if has_crdt(siblings) else winner(siblings, load)
     if won is None or won.is_seal:
         return None
-    return won if all(one.is_seal or is_evicting(one) for one in siblings) else None
+    return (
+        won if all(one.is_seal or is_evicting(one, load) for one in siblings) else None
+    )
 
 
-def is_eviction(shown: Version, removal: Version, wall_us: int) -> bool:
+def is_eviction(shown: Outline, removal: Version, wall_us: int) -> bool:
     """Return whether the removal of an unexpired value is an eviction, not a delete."""
     if removal.is_freed:
         return unpack_freed(removal.value or b"")[1] > wall_us

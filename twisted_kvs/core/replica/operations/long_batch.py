@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from dataclasses import replace
+from functools import partial
 
 from twisted_kvs.core.causality import VersionVector, covers, including, join, leq
 from twisted_kvs.core.payload import Payload
@@ -27,7 +28,6 @@ from twisted_kvs.core.replica.outcomes import Minted, Stage
 from twisted_kvs.core.replica.records.writers import Writer
 from twisted_kvs.core.replica.replica import Replica, new_version
 from twisted_kvs.core.replica.slow_clocks import above_replaced
-from twisted_kvs.core.values import merges
 from twisted_kvs.core.versions import Version, shown_among
 
 from .step_snapshot import StepSnapshot
@@ -72,7 +72,7 @@ class LongBatch:
         """
         Add a key's versions to the past; needed only if the snapshot lacks writes.
         """
-        for version in self.snapshot.siblings(key, as_outline=True):
+        for version in self.snapshot.siblings(key):
             self._follow(version.upto)
 
     def begin(
@@ -107,14 +107,13 @@ class LongBatch:
         ``Replica.put_together``.
         """
         key, past = write[0], self._past
-        # The editor records the values that it replaces.
-        is_recorded = key not in edited and merges(write[1])
-        siblings = self.snapshot.siblings(key, as_outline=not is_recorded)
+        siblings, load = self.snapshot.siblings(key), self.snapshot.load
         version = new_version(
             self._minter,
             write,
             siblings,
             editor=None if key in edited else self._editor,
+            remains=partial(self._replica.antichains.values.remains, load=load),
             ts=self.ts,
             version_ts=renewed.get(key, self._version_ts),
             past=past,
@@ -122,9 +121,8 @@ class LongBatch:
         wall_us = self.ts - self._editor.clock_ahead_us
         version = above_replaced(version, siblings, ts=self.ts, wall_us=wall_us)
         if not all(covers(past, old.dot) for old in siblings):
-            whole = self.snapshot.siblings(key)
-            concurrent = [old for old in whole if not covers(past, old.dot)]
-            version = shown_among(version, concurrent)
+            concurrent = [old for old in siblings if not covers(past, old.dot)]
+            version = shown_among(version, concurrent, load)
         self.versions.append(version)
         self._version, self.size = version, self.size + len(version.value or b"")
 

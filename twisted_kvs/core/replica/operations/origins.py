@@ -48,7 +48,14 @@ from twisted_kvs.core.pages.paths import pages_of, parse_page_name
 from twisted_kvs.core.pages.tree import PageTree
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.values import EMPTIED, merges
-from twisted_kvs.core.versions import Antichain, Version, has_eviction, visible, winner
+from twisted_kvs.core.versions import (
+    Antichain,
+    Outline,
+    Version,
+    has_eviction,
+    visible,
+    winner,
+)
 
 _RENEWED_US = 2
 """How much later than a plain value its tombstone is.  A renewal keeps the timestamp of
@@ -75,7 +82,7 @@ class Delete(NamedTuple):
 
 
 def note(
-    replica: Replica, keys: list[str], was_found: Callable[[Version], bool]
+    replica: Replica, keys: list[str], was_found: Callable[[Outline], bool]
 ) -> list[Version]:
     """
     Write the origins of keys and pages that are about to be changed; return them.
@@ -85,17 +92,18 @@ def note(
     writes = []
     for key in keys:
         siblings = replica.antichains.applied(key)
-        old = tuple([v for v in siblings if v.value and was_found(v)])
+        found = tuple([v for v in siblings if v.value and was_found(v)])
+        values = replica.antichains.values
+        old = values.remains(found) if key == head_of(key) else values.whole(found)
         with suppress(ValueDamaged):
-            if origin := _origin(key, old):
+            if origin := _origin(key, old, [one.dot for one in found]):
                 name = origin_key(head_of(key), replica.editor.new_tag())
                 value = INTERNAL_VALUE + msgspec.msgpack.encode(origin)
                 writes.append(((name, value, EMPTIED), origin.ts, ()))
     return replica.put_dated(writes) if writes else []
 
 
-def _origin(key: str, old: Antichain) -> Origin | None:
-    dots = [one.dot for one in old]
+def _origin(key: str, old: Antichain, dots: list[Dot]) -> Origin | None:
     if old and key != head_of(key):
         pages = [State.of((one.value or b"")[1:]) for one in old]
         tombstone = _emptied(join_states(pages[0].kind, pages))
@@ -132,6 +140,7 @@ def forgotten_deletes(
             return
         if not _has_had(replica, origin) or (evicts and origin.tombstone is None):
             return
+        siblings = replica.antichains.values.whole(siblings)
         won = winner(siblings)
         state = State.of(won.value, won.ts) if won and won.ts > 0 else State.of(None)
         if has_eviction(siblings) or state.history.deferred:
@@ -185,7 +194,12 @@ def _delete_in_pages(replica: Replica, origin: Origin, head: State) -> Iterator[
         return
     key, antichains = head_of(origin.key), replica.antichains
     is_row = key != origin.key
-    pages = PageTree(key, head, antichains.applied, antichains.applied_rows)
+    pages = PageTree(
+        key,
+        head,
+        antichains.values.reading(antichains.applied),
+        antichains.applied_rows,
+    )
     # A value without pages had the names of all paths.
     path = parse_page_name(origin.key.removeprefix(rows_of(key)))[1] if is_row else ""
     tombstone = State.of(origin.tombstone)

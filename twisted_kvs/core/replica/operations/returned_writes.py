@@ -67,7 +67,8 @@ class ReturnedWrites:
         They stay concurrent with each other, and replace what the originals had
         replaced.
         """
-        applied, copies = self._replica.antichains.applied, list[Version]()
+        antichains, copies = self._replica.antichains, list[Version]()
+        applied = antichains.values.reading(antichains.applied)
         # A bulk seal is one final tombstone for many keys.  Copy it key by key: a copy
         # of the whole would list no keys for the change feed.
         for bulk in filter(is_bulk, applied(key)):

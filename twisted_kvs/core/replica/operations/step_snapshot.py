@@ -21,6 +21,10 @@ Plain HTTP writes, replication and compaction wait for no lock.  If they change 
 key, as above, the snapshot stops advancing.  The step is then like a replica in a
 partition: its writes are concurrent with these changes.
 
+The store erases a long value soon after it is replaced, so the snapshot loads it first,
+up to ``LOADED_BYTES_MAX`` between two slices.  If the step needs a value beyond these,
+it begins again.  Most steps do not: ``KEYS`` and ``DEL`` read no long values.
+
 ``requests/execution/long_steps.py`` makes one snapshot for each long step.
 ``PendingSiblings`` reports each change of a key to ``changing``.
 
@@ -38,6 +42,7 @@ from itertools import islice
 
 from sortedcontainers import SortedDict
 
+from twisted_kvs.core import unread
 from twisted_kvs.core.keys.rows import ROWS, head_of, is_internal, rows_of
 from twisted_kvs.core.pages.tree import RowIndex
 from twisted_kvs.core.replica.pending import (
@@ -48,18 +53,15 @@ from twisted_kvs.core.replica.pending import (
     valued,
 )
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.core.unread import is_unread
-from twisted_kvs.core.versions import Antichain
+from twisted_kvs.core.versions import Outline, Outlines, Version, unread_bytes
 
 FORMER_BYTES_MAX = 256 * 2**20
 """Limit for the former siblings that a snapshot keeps; above it, the snapshot is
 invalid (``is_void``)."""
-LOADED_BYTES_MAX = 64 * 2**20
-"""
-Limit for the former values that a snapshot must load from the store, because a
-burst of writes has replaced them unread.  To load so much blocks the node for about
-0.15 s.
-"""
+
+
+class MustRestart(Exception):
+    """A long step must begin again; it keeps its locks."""
 
 
 class StepSnapshot:
@@ -72,7 +74,7 @@ class StepSnapshot:
         self._locked: dict[str, bool] = {}
         """For each key, whether it is known to have no versions."""
         self._patterns: dict[object, Callable[[str], bool]] = {}
-        self._former: SortedDict[str, Antichain] = SortedDict()
+        self._former: SortedDict[str, Outlines] = SortedDict()
         self._written_by_steps: set[str] = set()
         """The keys that other steps have written since the snapshot's moment.  Unlike
         other writes, these must not be concurrent with this step."""
@@ -93,7 +95,7 @@ class StepSnapshot:
             # A read shows the durable state.
             self.frontier = self._replica.durable
             for key in self._present.pending_keys():
-                self._keep_former(key, self._present.outline(key, durable=True))
+                self._keep_former(key, self._present.durable(key))
 
     def void(self) -> None:
         """Make the snapshot invalid; it keeps no more former values."""
@@ -107,6 +109,7 @@ class StepSnapshot:
         """
         Advance to the present if possible; call this before each slice of the step.
         """
+        self._loaded_bytes = 0
         if self.locks and not (self.is_behind or self.is_fixed or self._stages):
             self._advance()
 
@@ -118,17 +121,30 @@ class StepSnapshot:
 
     # Reads.
 
-    def siblings(self, key: str, *, as_outline: bool = False) -> Antichain:
-        """
-        Return the siblings of a key, without locking it.
-
-        :param as_outline: whether a long value may be unread.
-        """
+    def siblings(self, key: str) -> Outlines:
+        """Return the siblings of a key, without locking it."""
         if self._locked.get(key):
             return ()
         if (former := self._former.get(key)) is not None:
             return former
-        return self._present.peek(key) if as_outline else self._present.applied(key)
+        return self._present.applied(key)
+
+    def load(self, outline: Outline) -> Version:
+        """
+        Return a sibling with its value, also if the step has paused since its lookup.
+
+        :raises MustRestart: if the value is erased, and the snapshot has not kept it.
+        """
+        if isinstance(outline, Version):
+            return outline
+        key, present = outline.key, self._present
+        for one in self._former.get(key, ()):
+            if one.dot == outline.dot and isinstance(one, Version):
+                return one
+        for one in *present.applied(key), *present.durable(key):
+            if one.dot == outline.dot:
+                return present.values.load(one if isinstance(one, Version) else outline)
+        raise MustRestart
 
     def has_changed_rows(self, key: str) -> bool:
         """Return whether the rows of a key differ from the present ones."""
@@ -153,7 +169,7 @@ class StepSnapshot:
 
     def search(
         self, prefix: str, choose: KeyFilter, wall_us: int, after: str
-    ) -> Iterator[tuple[str, Antichain]]:
+    ) -> Iterator[tuple[str, Outlines]]:
         """Yield the chosen keys with a prefix, as ``PendingSiblings.search`` does."""
         first = first_searched(prefix, after)
         while first.startswith(prefix):
@@ -162,17 +178,17 @@ class StepSnapshot:
                 return
             keys = choose([key for key in batch if key.startswith(prefix)])
             self._present.prepare(keys)
-            yield from ((key, self.siblings(key, as_outline=True)) for key in keys)
+            yield from ((key, self.siblings(key)) for key in keys)
             first = batch[-1] + "\0"
 
     # Locks.
 
-    def lock(self, key: str, *, as_outline: bool = False) -> Antichain:
+    def lock(self, key: str) -> Outlines:
         """
         Return the siblings of a key, and lock it.  Its rows, the internal keys with the
         parts of a large value, share the lock.
         """
-        siblings = self.siblings(key, as_outline=as_outline)
+        siblings = self.siblings(key)
         # Stop advancing if the key has changed while a stage held the snapshot back.
         self.is_behind |= self.locks and key in self._former
         if self.locks and key[0] != ROWS:
@@ -206,23 +222,25 @@ class StepSnapshot:
         if self.locks:
             self._written_by_steps.update([key for key in keys if not is_internal(key)])
 
-    def changing(self, key: str, before: Antichain, after: Antichain) -> None:
+    def changing(self, key: str, before: Outlines, after: Outlines) -> None:
         """Keep the former siblings of a key that changes."""
         new = [one for one in after if all(one.dot != old.dot for old in before)]
         if valued(before) != valued(after) or not all(one.is_seal for one in new):
             self._keep_former(key, before)
 
-    def _keep_former(self, key: str, before: Antichain) -> None:
-        if not self.is_void and key not in self._former:
-            self._former_bytes += size_of(key, before)
-            self.is_void = self._former_bytes > FORMER_BYTES_MAX
-            if any(map(is_unread, before)):
-                # Load the values now: the store erases them after the commit.
-                self._loaded_bytes += size_of(key, before)
-                self.is_void |= self._loaded_bytes > LOADED_BYTES_MAX
-                before = () if self.is_void else self._present.read_unread(before)
-            self._former[key] = before
+    def _keep_former(self, key: str, before: Outlines) -> None:
         self.is_behind = self.is_behind or self.holds(key)
+        if self.is_void or key in self._former:
+            return
+        # A step that locks will advance to the present, unless it is behind.
+        if (size := unread_bytes(before)) and (self.is_behind or not self.locks):
+            has_room = self._former_bytes + size <= FORMER_BYTES_MAX // 2
+            if has_room and self._loaded_bytes <= unread.LOADED_BYTES_MAX:
+                self._loaded_bytes += size
+                before = self._present.values.whole(before)
+        self._former[key] = before
+        self._former_bytes += size_of(key, before)
+        self.is_void = self._former_bytes > FORMER_BYTES_MAX
 
     def staging(self, stage: int, keys: Collection[str], *, is_first: bool) -> None:
         """Record a part of a stage.  Its keys count as changed from now on."""
@@ -231,7 +249,7 @@ class StepSnapshot:
         if stage in self._stages:
             self._present.prepare(keys)
             for key in keys:
-                self._keep_former(key, self._present.outline(key))
+                self._keep_former(key, self._present.applied(key))
 
     def end_stage(self, stage: int, *, is_valid: bool) -> None:
         """Record that a stage has become visible, or was dropped."""

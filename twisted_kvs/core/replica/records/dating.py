@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
 from twisted_kvs.core.causality import Dot, VersionVector, covers
-from twisted_kvs.core.versions import Version
+from twisted_kvs.core.versions import Outline
 
 from .writers import Writers
 
@@ -28,7 +28,7 @@ class Dating(NamedTuple):
 
 
 def pasts_without(
-    versions: Iterable[Version], spared: Collection[Dot]
+    versions: Iterable[Outline], spared: Collection[Dot]
 ) -> list[VersionVector]:
     """Return ``upto`` of each version that is not spared, and follows none that is."""
     vectors = [version.upto for version in versions]

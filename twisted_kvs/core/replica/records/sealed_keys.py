@@ -50,7 +50,7 @@ from twisted_kvs.core.causality import (
 from twisted_kvs.core.formats.base64url import from_base64url, to_base64url
 from twisted_kvs.core.gc.retired_actors import Retired
 from twisted_kvs.core.lru_cache import LruCache
-from twisted_kvs.core.versions import Antichain, Version, competing
+from twisted_kvs.core.versions import Outlines, Version, competing
 
 BYTES_MAX = 16 * 2**20
 """Limit for the memory of the record: at least the last 25,000 keys of 30 bytes."""
@@ -96,7 +96,7 @@ class SealedKeys:
         """For the tombstone of a delete that has found no value: the writes that it
         stands for."""
 
-    def add(self, key: str, siblings: Antichain, seal: Version) -> None:
+    def add(self, key: str, siblings: Outlines, seal: Version) -> None:
         """Record that a seal replaces the siblings of a key."""
         # A replica that was away may get a seal without the write that it replaces.
         if not (dots := tuple(competing(siblings)) if siblings else (seal.dot,)):
@@ -111,7 +111,7 @@ class SealedKeys:
             self._old, self._old_upto = self._young, self._young_upto
             self._young, self._young_upto, self._young_bytes = {}, {}, 0
 
-    def add_missed_delete(self, tombstone: Version, replaced: Antichain) -> None:
+    def add_missed_delete(self, tombstone: Version, replaced: Outlines) -> None:
         """Record the tombstone of a delete that has found no value."""
         dots = [*competing(replaced), *self._sealed(tombstone.key)]
         self._missed.put(tombstone.dot, self._changes(dots))

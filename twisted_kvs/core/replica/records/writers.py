@@ -50,7 +50,7 @@ from twisted_kvs.core.causality import (
     leq,
     make_actor,
 )
-from twisted_kvs.core.versions import Evicted, Version
+from twisted_kvs.core.versions import Evicted, Outline, Version
 
 TOMBSTONE_KEPT_US = 90 * 86_400 * 1_000_000
 """How long a tombstone that replaced missing writes is kept.  It must still hide these
@@ -154,7 +154,7 @@ class Writers:
         """Whether any actor has written anything."""
         return any(writer.counter for writer in self._all)
 
-    def is_unsent(self, version: Version) -> bool:
+    def is_unsent(self, version: Outline) -> bool:
         """Return whether this process made a version that no peer is known to have."""
         return any(
             version.actor == writer.actor and version.counter > writer.known

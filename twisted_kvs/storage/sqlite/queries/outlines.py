@@ -1,5 +1,5 @@
 """
-Reads the rows of a key without its long values, for a write that only replaces them.
+Reads the siblings of keys without their long values, and loads these on request.
 
 Otherwise a ``DEL`` of many large values would load them all; see ``core/unread.py``.
 
@@ -8,52 +8,146 @@ Rule: R64, bounded transactions.
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from itertools import groupby
+from operator import itemgetter
+from typing import Final
 
 import apsw
+from msgspec.structs import replace
 
 from twisted_kvs.core import unread
-from twisted_kvs.core.unread import KIND_BYTES, UnreadValue, may_stay_unread
-from twisted_kvs.storage.sqlite.tables.liveness import ANY_LIVENESS
-from twisted_kvs.storage.sqlite.tables.memtable import StoreConnection
-from twisted_kvs.storage.sqlite.tables.pieces import LENGTH, first_piece
-from twisted_kvs.storage.sqlite.tables.replaced import NOT_REPLACED
+from twisted_kvs.core.unread import START_BYTES, Unread
+from twisted_kvs.core.values import content_length
+from twisted_kvs.core.versions import Outline, Outlines, Version, maximal
+from twisted_kvs.storage.sqlite.tables.columns import VALUE, ActorNumbers
+from twisted_kvs.storage.sqlite.tables.memtable import Memtable, StoreConnection
+from twisted_kvs.storage.sqlite.tables.pieces import first_piece, length_of
+from twisted_kvs.storage.sqlite.tables.text_lengths import read_text_length
+from twisted_kvs.storage.tally import Tally
 
-from .lookups import FoundRow
-
-_OF_KEY = (
-    f"SELECT dot, CASE WHEN {LENGTH} <= ?2 THEN value END, ts, past, expires, hash"  # noqa: S608  # constant
-    f", stage, {LENGTH}, CASE typeof(value) WHEN 'integer' THEN value END"
-    f" FROM version WHERE {ANY_LIVENESS} AND key = ?1 AND {NOT_REPLACED}"
+from .lookups import (
+    KEYS_AT_ONCE,
+    OF_KEY,
+    STORED_OF_KEY,
+    STORED_OF_KEYS,
+    FoundRow,
+    json_list,
 )
-ROW_OF_DOT = "SELECT dot, value, ts, past, expires, hash FROM version WHERE dot = ?"
-"""The query for an unread value; it also finds a row that is replaced."""
+
+_STAGE: Final = 6
+"""The index of the stage in a ``FoundRow``; the ``Columns`` come before it."""
+_key = itemgetter(7)
+_ROW_OF_DOT = "SELECT dot, value, ts, past, expires, hash FROM version WHERE dot = ?"
+"""It also finds a row that is replaced."""
 
 
-def outline_rows(connection: StoreConnection, key: str) -> list[FoundRow] | None:
-    """Return the rows of a key, with ``UnreadValue``; None if it must be read whole."""
-    stored: list[FoundRow] = []
-    found = list(connection.execute_alone(_OF_KEY, (key, unread.LONG_BYTES)))
-    for dot, value, ts, past, expires, hash_, stage, length, reference in found:
-        if value is not None:
-            stored.append((dot, value, ts, past, expires, hash_, stage))
-        elif (start := _start(connection, dot, reference)) and may_stay_unread(start):
-            placeholder = UnreadValue(dot, length, start)
-            stored.append((dot, placeholder, ts, past, expires, None, stage))
+class RowReader:
+    """Reads versions through one connection."""
+
+    def __init__(self, connection: StoreConnection, actors: ActorNumbers) -> None:
+        self._connection, self._actors = connection, actors
+        self._earlier = Memtable([])
+
+    def show_commit(self, memtable: Memtable) -> None:
+        """
+        Show the memtable of a new commit.  ``load`` still finds the rows that this
+        commit has removed from the earlier one.
+        """
+        self._earlier = self._connection.memtable
+        self._connection.show(memtable)
+
+    def rows_of(self, key: str) -> list[FoundRow]:
+        """Return the rows of a key, also the invisible ones."""
+        connection = self._connection
+        stored = connection.execute_alone(STORED_OF_KEY, (key, unread.LONG_BYTES))
+        return connection.with_logged(key, stored)
+
+    def rows_of_each(self, keys: Sequence[str]) -> Iterator[tuple[str, list[FoundRow]]]:
+        """Yield several keys with their rows."""
+        connection = self._connection
+        for start in range(0, len(keys), KEYS_AT_ONCE):
+            batch = keys[start : start + KEYS_AT_ONCE]
+            parameters = json_list(batch), unread.LONG_BYTES
+            rows = connection.execute_alone(STORED_OF_KEYS, parameters)
+            stored = {key: list(of_key) for key, of_key in groupby(rows, _key)}
+            for key in batch:
+                yield key, connection.with_logged(key, stored.get(key, ()))
+
+    def visible(
+        self, key: str, rows: Iterable[FoundRow], tally: Tally, *, values: bool = True
+    ) -> Outlines:
+        """
+        Return the siblings among the rows of a key.
+
+        :param values: as it was given to ``from_key``, if that has found the rows.
+        """
+        convert, shows = self.outline if values else self._listed, tally.shows
+        found = [convert(key, row) for row in rows if shows(row[_STAGE])]
+        if tally.active_fences:
+            found = [one for one in found if not tally.excludes(one.dot)]
+        return tuple(found) if len(found) < 2 else maximal(found)
+
+    def staged(self, key: str, stage: int) -> Outlines:
+        """Return the versions of a key in a stage."""
+        rows = list(self._connection.execute(OF_KEY, (key, unread.LONG_BYTES)))
+        return maximal(self.outline(key, row) for row in rows if row[_STAGE] == stage)
+
+    def outline(self, key: str, row: FoundRow) -> Outline:
+        """Return the version of a row; it has its value only if that is short."""
+        value = row[1]
+        if isinstance(value, int):
+            long = self._unread(row[0], value)
+        elif len(value) > unread.LONG_BYTES:  # The row is in the memtable.
+            long = Unread(len(value), value[:START_BYTES])
         else:
-            return None
-    return connection.with_logged(key, stored)
+            return self._actors.unpack(key, row[:_STAGE])
+        return self._actors.outline(key, row[:_STAGE], long)
 
+    def _listed(self, key: str, row: FoundRow) -> Outline:
+        dot, start, ts, past, expires, length = columns = row[:_STAGE]
+        if isinstance(start, int):
+            return self.outline(key, row)
+        if length is None or length == len(start):
+            return self._actors.unpack(key, (dot, start, ts, past, expires, None))
+        return self._actors.outline(key, columns, Unread(length, start))
 
-def _start(connection: apsw.Connection, dot: int, reference: int | None) -> bytes:
-    """Return the first bytes of a value; empty if it has been erased just now."""
-    table, column, row = "version", "value", dot
-    if reference is not None:
-        table, column, row = "piece", "content", first_piece(connection, reference)
-    # In SQL, ``substr`` would load the whole value.
-    with (
-        suppress(apsw.SQLError),
-        connection.blob_open("main", table, column, row, writeable=False) as value,
-    ):
-        return value.read(KIND_BYTES)
-    return b""
+    def _unread(self, dot: int, long: int) -> Unread:
+        """:param long: what stands for the value in a ``FoundRow``."""
+        connection = self._connection
+        if long < 0:
+            place, length = ("version", "value", dot), -long
+        else:
+            place = "piece", "content", first_piece(connection, long)
+            length = length_of(long)
+        # In SQL, ``substr`` would load the whole value.  The row may have been erased
+        # just now, if another version hides it.
+        with (
+            suppress(apsw.SQLError),
+            connection.blob_open("main", *place, writeable=False) as value,
+        ):
+            return Unread(length, value.read(START_BYTES))
+        return Unread(length, b"")
+
+    def load(self, outline: Outline) -> Version:
+        """Return a version with its value; no other lookup reads a long one."""
+        if isinstance(outline, Version):
+            return outline
+        connection, dot = self._connection, self._actors.stored_dot(outline.dot)
+        logged = connection.logged_row(dot)
+        if logged or not (columns := connection.execute_alone(_ROW_OF_DOT, (dot,)).get):
+            _, _, value, ts, past, _, hash_, expires, _ = logged or self._earlier.row(
+                dot
+            )
+            columns = dot, value, ts, past, expires, hash_
+        version = self._actors.unpack(outline.key, columns, connection)
+        # Compaction may have dropped the past, in memory or on disk.
+        return replace(version, past=outline.past)
+
+    def text_length(self, outline: Outline) -> int | None:
+        """Return the length of an unread text without its escapes, if it is known."""
+        dot = self._actors.stored_dot(outline.dot)
+        if logged := self._connection.logged_row(dot):
+            return content_length(logged[VALUE])
+        return read_text_length(self._connection, dot)

@@ -53,11 +53,12 @@ import msgspec
 from attrs import define
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector, lacking
+from twisted_kvs.core.unread import Unread
 from twisted_kvs.core.values import DAMAGED
-from twisted_kvs.core.versions import Evicted, Version, key_hash, version_hash
+from twisted_kvs.core.versions import Evicted, Outline, Version, key_hash, version_hash
 from twisted_kvs.storage.api import STORED_COUNTER_MAX
 
-from .pieces import Prefetched, read_pieces, row_label
+from .pieces import read_pieces, row_label
 from .vectors import StoredVectors
 
 COUNTER_BITS = 43
@@ -111,12 +112,7 @@ class ActorNumbers:
         self._last_decoded: tuple[bytes | None, tuple[VersionVector, Evicted]]
         self._last_decoded = None, ({}, ())
         """The last past that was decoded, cached for the same reason."""
-        self._prefetched: Prefetched = {}
         self.refresh()
-
-    def offer(self, prefetched: Prefetched) -> None:
-        """Let ``unpack`` use these prefetched large values, and forget earlier ones."""
-        self._prefetched = prefetched
 
     def refresh(self) -> None:
         rows = self._connection.execute(
@@ -189,6 +185,12 @@ class ActorNumbers:
             return None
         return number << COUNTER_BITS | dot[1]
 
+    def stored_dot(self, dot: Dot) -> int:
+        """Return the primary key of a version that is known to be stored."""
+        number = self.find(dot[0])
+        assert number is not None
+        return number << COUNTER_BITS | dot[1]
+
     def pack(self, version: Version, stage: int) -> AllColumns:
         """
         Convert a version to a row of the table ``version``.
@@ -253,11 +255,7 @@ class ActorNumbers:
         in_pieces = False
         if isinstance(value, int):
             label, in_pieces = row_label(dot, expires, hash_), True
-            value = (
-                self._prefetched.pop((value, label), None)
-                or read_pieces(snapshot or self._connection, value, label)
-                or DAMAGED
-            )
+            value = read_pieces(snapshot or self._connection, value, label) or DAMAGED
             if value == DAMAGED:
                 self._on_damage(self.named(dot))
         if packed != self._last_decoded[0]:
@@ -281,6 +279,14 @@ class ActorNumbers:
             return msgspec.structs.replace(version, sampled=False)
         self._on_damage(version.dot)
         return msgspec.structs.replace(version, value=DAMAGED)
+
+    def outline(self, key: str, columns: Columns, value: Unread) -> Outline:
+        """Convert a row to an outline; without its value it cannot be verified."""
+        dot, _, ts, packed, expires, _ = columns
+        if packed != self._last_decoded[0]:
+            self._last_decoded = packed, self.unpack_past(packed)
+        past, evicted = self._last_decoded[1]
+        return Outline(*self.named(dot), key, value, ts, past, expires, evicted)
 
     def unpack_past(self, packed: bytes | None) -> tuple[VersionVector, Evicted]:
         """Return the past of a row, and the versions that it has evicted."""

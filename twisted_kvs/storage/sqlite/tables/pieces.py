@@ -37,7 +37,6 @@ import io
 import zlib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
-from typing import TypeAlias
 
 import apsw
 
@@ -45,12 +44,6 @@ from twisted_kvs.core.crdt.contents import has_field_ttls
 from twisted_kvs.core.keys.rows import INTERNAL_VALUE
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import CRDT, STORED_BYTES_MAX, VALUE_BYTES_MAX, merges
-
-from .liveness import ANY_LIVENESS
-
-Prefetched: TypeAlias = dict[tuple[int, bytes], bytes | None]
-"""Large values that another thread has read ahead, by reference and ``row_label``; None
-if damaged or just deleted."""
 
 PIECE_BYTES = 2**20
 SPARE_BYTES = VALUE_BYTES_MAX + PIECE_BYTES
@@ -93,10 +86,6 @@ _SCHEMA = (
     BEGIN INSERT OR IGNORE INTO loose VALUES (OLD.value); END""",
 )
 _READ = "SELECT crc, content FROM piece WHERE reference = ? ORDER BY position"
-_OF_KEY = (
-    "SELECT value, dot, expires, hash FROM version"  # noqa: S608  # constant
-    f" WHERE {ANY_LIVENESS} AND key = ? AND typeof(value) = 'integer'"
-)
 _DELETE_ONE = (
     "DELETE FROM piece WHERE rowid ="
     " (SELECT rowid FROM piece WHERE reference = ? ORDER BY position DESC LIMIT 1)"
@@ -116,7 +105,7 @@ def read_pieces(
     connection: apsw.Connection, reference: int, label: bytes
 ) -> bytes | None:
     """Return a value that is stored in pieces; None if it or its row is damaged."""
-    length = reference & _LENGTH_MASK
+    length = length_of(reference)
     # Unlike a join of all pieces, this holds the value in memory only once.
     value = io.BytesIO(bytes(length))
     with closing(connection.execute(_READ, (reference,))) as pieces:
@@ -129,19 +118,15 @@ def read_pieces(
     return value.getvalue() if value.tell() == length else None
 
 
+def length_of(reference: int) -> int:
+    """Return the length of a value that is stored in pieces."""
+    return reference & _LENGTH_MASK
+
+
 def first_piece(connection: apsw.Connection, reference: int) -> int:
     """Return the rowid of the first piece of a value; 0 if there is none."""
     query = "SELECT rowid FROM piece WHERE reference = ? AND position = 0"
     return int(connection.execute(query, (reference,)).get or 0)
-
-
-def read_values_of(connection: apsw.Connection, key: str) -> Prefetched:
-    """Return the values of a key that are stored in pieces."""
-    values = {}
-    for reference, *columns in list(connection.execute(_OF_KEY, (key,))):
-        label = row_label(*columns)
-        values[reference, label] = read_pieces(connection, reference, label)
-    return values
 
 
 def copy_pieces(connection: apsw.Connection) -> None:
@@ -309,12 +294,3 @@ class PieceWriter:
         if _has_tables(self._connection):
             self._execute("INSERT OR IGNORE INTO loose SELECT reference FROM piece")
             self._execute(_SCHEMA[-1])
-
-
-def read_concurrently(connect: Callable[[], apsw.Connection], key: str) -> Prefetched:
-    """Read the large values of a key on a connection of its own."""
-    try:
-        with closing(connect()) as connection:
-            return read_values_of(connection, key)
-    except apsw.Error:
-        return {}  # The ordinary read of the key reports it.

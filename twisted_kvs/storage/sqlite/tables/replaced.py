@@ -12,6 +12,10 @@ erase them, about 2 MiB each.  ``CommitWriter`` removes all long values in this 
 a write, eviction, compaction, the merge of a delta, or the flush of a log that an
 earlier process has left.
 
+The replica may still load such a value: reads show it until the commit is published.
+So the rows that a commit removes are *held*, and not erased, until its callbacks have
+run.
+
 Invariant: a row whose dot is in ``replaced`` is not stored.  Each query of ``version``
 has the condition ``NOT_REPLACED``, unless such a row cannot change its result.
 
@@ -22,8 +26,8 @@ Rule: R64, bounded transactions.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from contextlib import closing
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
 
 import apsw
 import msgspec
@@ -31,71 +35,122 @@ import msgspec
 from twisted_kvs.core import unread
 
 from .pieces import LENGTH
+from .text_lengths import forget_text_lengths
 
 NOT_REPLACED = "dot NOT IN replaced"
-_LISTED = "dot IN (SELECT value FROM json_each(:dots))"
-_ERASE_SHORT = f"DELETE FROM version WHERE {_LISTED} AND {LENGTH} <= :long"  # noqa: S608  # constant
-_NOTE = f"INSERT OR IGNORE INTO replaced SELECT dot FROM version WHERE {_LISTED}"  # noqa: S608  # constant
+DUE_BYTES = 2 * 2**20
+"""Rows with fewer bytes wait for the next transaction, instead of getting their own."""
+_EACH = "SELECT value FROM json_each(:dots)"
+_LISTED = f"dot IN ({_EACH})"
+_IS_SHORT = "typeof(value) != 'integer' AND length(value) <= :long"
+_ERASE_SHORT = f"DELETE FROM version WHERE {_LISTED} AND {_IS_SHORT}"  # noqa: S608  # constant
+_NOTE = (
+    f"INSERT OR IGNORE INTO replaced SELECT dot FROM version WHERE {_LISTED}"  # noqa: S608  # constant
+    " RETURNING dot"
+)
 _ERASE = f"DELETE FROM version WHERE {_LISTED}; DELETE FROM replaced WHERE {_LISTED}"  # noqa: S608  # constant
+_ROWS_AT_ONCE = 1000
 # Release 0.7.0 has also noted dots that have no row.
-_SIZES = """SELECT dot, ifnull(length(value), 0)
-FROM replaced LEFT JOIN version USING (dot) ORDER BY dot LIMIT 1000"""
+_SIZES = f"""SELECT dot, ifnull(length(value), 0), ifnull({LENGTH}, 0)
+FROM replaced LEFT JOIN version USING (dot) ORDER BY dot"""  # noqa: S608  # constant
 
 
 class ReplacedRows:
     """Removes rows of ``version``, in its caller's transactions."""
 
     def __init__(
-        self, connection: apsw.Connection, count: Callable[[int], None]
+        self,
+        connection: apsw.Connection,
+        count: Callable[[int], None],
+        is_urgent: Callable[[], bool] = lambda: True,
     ) -> None:
-        """:param count: gets the bytes of the long values that are erased."""
-        self._execute, self._count_bytes = connection.execute, count
-        self._changes = connection.changes
-        self._are_held = False
-        """Whether no row may be erased, because the replica may still read the values
-        that the last commit has removed."""
+        """
+        :param count: gets the bytes of the long values that are erased.
+        :param is_urgent: returns whether even a few bytes must be freed at once.
+        """
+        self._connection, self._execute = connection, connection.execute
+        self._count_bytes, self._is_urgent = count, is_urgent
+        self._held: dict[int, set[int]] = {}
+        """The held dots, by the number of their commit.  Two threads change this."""
+        self._holding = set[int]()
+        self._erases_all = False
         self.look()
 
     def look(self) -> None:
-        """Find out whether rows wait to be erased; call it after each transaction."""
-        self._any = bool(self._execute("SELECT 1 FROM replaced LIMIT 1").fetchall())
+        """Find out how much waits to be erased; call it after each transaction."""
+        count = size = 0
+        with closing(self._execute(_SIZES)) as rows:
+            for _, _, length in rows:
+                count, size = count + 1, size + length
+                if size >= DUE_BYTES or count == _ROWS_AT_ONCE:
+                    break
+        self._any = bool(count)
+        self._are_many = size >= DUE_BYTES or count == _ROWS_AT_ONCE
+        self._erases_all &= self._any
 
-    def hold(self) -> None:
-        """Erase no row until ``release``: the replica may still read their values."""
-        self._are_held = True
+    @contextmanager
+    def holding(self, commit: int) -> Iterator[None]:
+        """Let ``hold`` keep rows for a commit, until its ``release``."""
+        self._holding = self._held[commit] = set()
+        try:
+            yield
+        finally:
+            self._holding = set()
 
-    def release(self) -> None:
-        self._are_held = False
+    def hold(self, dots: Sequence[int]) -> None:
+        """Keep the rows that the current commit removes, if they are long."""
+        self._holding.update(dots)
+
+    def release(self, commit: int) -> None:
+        """Allow the rows of a commit to be erased; any thread may call this."""
+        self._held.pop(commit, None)
+
+    def erase_all_soon(self) -> None:
+        """Let rows be due until none is left, however few they are."""
+        self._erases_all = True
 
     @property
-    def can_erase(self) -> bool:
-        return self._any and not self._are_held
+    def is_due(self) -> bool:
+        """Whether rows should be erased now, in a transaction of their own."""
+        is_worth_it = self._are_many or self._erases_all or self._is_urgent()
+        return self._any and is_worth_it and not any(list(self._held.values()))
 
-    def remove(self, dots: Sequence[int]) -> None:
+    def remove(self, dots: Sequence[int], *, holds: bool = False) -> None:
         """
         Remove the rows of these dots: erase short ones now, and note long ones for
         later.
+
+        :param holds: whether it is the current commit that removes them.
         """
         if not dots:
             return
         listed = _json(dots)
         self._execute(_ERASE_SHORT, {"dots": listed, "long": unread.LONG_BYTES})
-        if self._changes() < len(dots):
-            self._execute(_NOTE, {"dots": listed})
-            self._any |= bool(self._changes())
+        if self._connection.changes() < len(dots):
+            noted = [dot for (dot,) in self._execute(_NOTE, {"dots": listed})]
+            self._any |= bool(noted)
+            self.hold(noted if holds else ())
 
     def erase(self, size: int) -> None:
         """Erase rows until their values have ``size`` bytes, or none is left."""
-        if not self.can_erase:
+        if not self._any:
             return
-        dots, erased = [], 0
+        dots, erased, held = list[int](), 0, list(self._held.values())
         with closing(self._execute(_SIZES)) as rows:
-            for dot, length in rows:
-                dots.append(dot)
-                if (erased := erased + length) >= size:
-                    break
-        self._execute(_ERASE, {"dots": _json(dots)})
-        self._count_bytes(erased)
+            for dot, length, _ in rows:
+                if not any(dot in of_commit for of_commit in held):
+                    dots.append(dot)
+                    if (erased := erased + length) >= size or len(
+                        dots
+                    ) == _ROWS_AT_ONCE:
+                        break
+            else:
+                self._erases_all = False
+        if dots:
+            listed = {"dots": _json(dots)}
+            self._execute(_ERASE, listed)
+            forget_text_lengths(self._connection, _EACH, listed)
+            self._count_bytes(erased)
 
     def make_way(self, dots: Sequence[int]) -> None:
         """Erase the rows of dots that are about to be inserted again."""

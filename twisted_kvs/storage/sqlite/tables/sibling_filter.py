@@ -51,7 +51,7 @@ SKIPPED_CALLS = 2000
 """
 After a count has found too many dead rows, so many calls of ``renew`` skip the count.
 """
-IS_MARKED = f"substr(?2, key_hash % {BUCKETS} + 1, 1) = x'01'"
+IS_MARKED = f"substr(?3, key_hash % {BUCKETS} + 1, 1) = x'01'"
 """The SQL condition for a marked row; its parameter is ``SiblingFilter.table``."""
 _HAS_LIVE = select_stored("1", f"{IS_LIVE} AND key = own.key")
 _DEAD_ROW = f"SELECT 1 FROM version WHERE {IS_DEAD} = 1 LIMIT 1 OFFSET ?"  # noqa: S608  # constant
