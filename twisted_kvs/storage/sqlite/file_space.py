@@ -1,6 +1,23 @@
 """
 Keep SQLite's files small: checkpoint the write-ahead log (WAL), and vacuum free pages.
 
+A client deletes 1,200 values of 2 MB.  SQLite puts their 600,000 pages on its free
+list.  A vacuum shortens the file page by page, and searches that list for each page: a
+millisecond each, and a quarter of an hour in all.  Larger slices do not help.  SQLite
+omits the search only if ``auto_vacuum = FULL`` returns all free pages in one
+transaction, which has no limit.
+
+So the free list stays short.  A transaction that makes it longer than
+``SHORT_LIST_PAGES`` vacuums as many pages as it has freed.  That adds little to the
+WAL: SQLite moves the file's last pages into those that it has just overwritten.
+
+A list can still be long, say after one transaction has deleted a whole store.  The
+store then fills the free pages with *filler*, pieces that belong to no value, which
+needs no search.  It deletes the filler like other garbage, with a short list.
+
+``CommitWriter`` and ``Reserve`` call ``FileSpace``.  The cases are in
+``tests/storage/sqlite/test_free_list.py``.
+
 Invariant: the work is done in short slices, because commits wait for each.
 """
 
@@ -42,6 +59,13 @@ FREE_PAGES_DIVISOR = 10
 """A busy store vacuums free pages only if they are more than one in this many pages of
 the file, and more than ``FREE_PAGES``, because new rows would use them again.  An idle
 store returns all of them to the file system."""
+SHORT_LIST_PAGES = 8192
+"""To search a free list of this length takes about as long as to move a page."""
+LONG_LIST_PAGES = 8 * SHORT_LIST_PAGES
+"""A longer free list takes more time to search than to fill and to free again."""
+COMMIT_VACUUM_PAGES_MAX = SHORT_LIST_PAGES // 2
+"""The most pages that a transaction vacuums beside its own work, since clients wait.
+A slice of erasing frees an eighth of that."""
 VACUUM_SLICE_S = 0.004
 """Target duration of one incremental vacuum slice; commits wait for it."""
 VACUUM_FIRST_PAGES = 16
@@ -84,6 +108,8 @@ class MaintenanceTask(enum.IntEnum):
     and schedule ``DELETE_PIECES`` and ``TRUNCATE_WAL``."""
     DELETE_REPLACED = 11
     """Delete the rows of long values that commits have removed."""
+    WRITE_FILLER = 12
+    """Take some pages off a long free list."""
 
 
 class FileSpace:
@@ -114,6 +140,12 @@ class FileSpace:
         self.wal_pinned_since: float | None = None
         """Since when a reader has kept the WAL from being reused; None if none does."""
         self.saves_space = False
+        self._is_nearly_full = self._is_growth_limited = False
+        self._listed_pages = 0
+        """The length of the free list after the last transaction."""
+        self._has_long_list = False
+        """True from when the free list is long until it is short again."""
+        self._note_list()
 
     def count(self, pages: int, *, removed: int = 0) -> None:
         """
@@ -158,6 +190,10 @@ class FileSpace:
             self.saves_space = saves_space
             self._connection.pragma("secure_delete", "FAST" if saves_space else "ON")
 
+    def set_nearly_full(self, is_nearly_full: bool) -> None:
+        """A nearly full disk gets no filler, which would count as used space."""
+        self._is_nearly_full = is_nearly_full
+
     @contextmanager
     def erasing_by_vacuum(self) -> Iterator[None]:
         """
@@ -177,9 +213,11 @@ class FileSpace:
         """Fail transactions with a full disk if the database grows by over ``size``."""
         pages = self._free_and_total_pages()[1] + size // self._page_bytes
         self._connection.execute(f"PRAGMA max_page_count = {pages}").fetchall()
+        self._is_growth_limited = True
         try:
             yield
         finally:
+            self._is_growth_limited = False
             self._connection.execute(f"PRAGMA max_page_count = {_PAGES_MAX}").fetchall()
 
     @property
@@ -187,6 +225,8 @@ class FileSpace:
         if self._wal_pages * self._page_bytes >= CHECKPOINT_BYTES:
             return MaintenanceTask.CHECKPOINT
         # While a reader holds the WAL, a vacuum would only make it longer.
+        if self._has_long_list and not (self.wal_pinned_since or self._is_nearly_full):
+            return MaintenanceTask.WRITE_FILLER
         if self._free_max is not None and not self.wal_pinned_since:
             return MaintenanceTask.INCREMENTAL_VACUUM
         if self._wants_full_vacuum and not self.wal_pinned_since:
@@ -239,6 +279,21 @@ class FileSpace:
         self._wants_full_vacuum = self._removed_rows * FULL_VACUUM_DIVISOR > rows
         self._wants_truncation = self._is_idle_cleanup = True
 
+    def keep_list_short(self) -> None:
+        """Vacuum what the open transaction has freed beyond a short free list."""
+        free, kept = self._connection.pragma("freelist_count"), self._listed_pages
+        pages = min(free - max(kept, SHORT_LIST_PAGES), COMMIT_VACUUM_PAGES_MAX)
+        # On a full disk the WAL may have no room for the moved pages.
+        if pages > 0 and free <= LONG_LIST_PAGES and not self._is_growth_limited:
+            self._connection.pragma("incremental_vacuum", pages)
+            self._wal_pages += pages
+        self._note_list()
+
+    def _note_list(self) -> None:
+        self._listed_pages = self._connection.pragma("freelist_count")
+        limit = SHORT_LIST_PAGES if self._has_long_list else LONG_LIST_PAGES
+        self._has_long_list = self._listed_pages > limit
+
     def vacuum_incrementally(self) -> None:
         """
         Return some free pages to the file system: one incremental vacuum slice.
@@ -262,7 +317,8 @@ class FileSpace:
         elif took_s < VACUUM_SLICE_S / 2:
             self._vacuum_pages += 1 + self._vacuum_pages // 4
         self._wal_pages += 2 * pages
-        if self._free_and_total_pages()[0] >= free:
+        self._note_list()
+        if self._listed_pages >= free:
             # This has freed no page, so the file cannot shrink.  Stop trying.
             self._free_max = None
 
@@ -277,6 +333,7 @@ class FileSpace:
             with report_full_disk(self._connection):
                 self._connection.execute("VACUUM")
             self._removed_rows = 0
+            self._note_list()
 
     def finish_cleanup(self) -> None:
         """

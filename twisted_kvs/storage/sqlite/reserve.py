@@ -286,6 +286,7 @@ class Reserve:
         self.is_nearly_full = bool(total) and free < self.near_bytes * (
             1 + self.is_nearly_full
         )
+        self._space.set_nearly_full(self.is_nearly_full)
         wal_pinned_since = self._space.wal_pinned_since
         if (
             wal_pinned_since is None

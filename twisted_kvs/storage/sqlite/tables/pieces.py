@@ -238,7 +238,6 @@ class PieceWriter:
         for statement in _SCHEMA:
             self._execute(statement)
         self._last_number += 1
-        self._spare_bytes = SPARE_BYTES
         has_ttls = has_field_ttls(value[:3].removeprefix(INTERNAL_VALUE))
         flags = _CRDT_BIT * merges(value) | FIELD_TTLS_BIT * has_ttls
         reference = self._last_number << _NUMBER_SHIFT | flags | len(value)
@@ -246,6 +245,7 @@ class PieceWriter:
         return reference
 
     def _write_piece(self, reference: int, position: int, value: bytes) -> None:
+        self._spare_bytes = SPARE_BYTES
         # Delete a piece for each new one, so that the garbage cannot grow without
         # limit.
         self._delete_piece()
@@ -258,6 +258,12 @@ class PieceWriter:
         self._execute("INSERT INTO piece VALUES (?, ?, ?, ?)", row)
 
     # Garbage.
+
+    def write_filler(self) -> None:
+        """Write one piece of garbage; ``file_space.py`` says why."""
+        zeros = bytes(PIECE_BYTES)
+        self._insert(self._begin(zeros), 0, zeros)
+        self._count_bytes(PIECE_BYTES)
 
     def find_garbage(self) -> None:
         """Look for values without a row; call it after rows may have been deleted."""
