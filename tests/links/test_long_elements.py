@@ -6,8 +6,12 @@ from random import Random
 from typing import Any
 
 from tests.links.chain import ChainCase
+from tests.links.mirror_cases import LineCase
+from tests.selection import slow
 from twisted_kvs.links.calls.base import Call
 from twisted_kvs.links.calls.pieces import FetchPiece
+from twisted_kvs.links.calls.queues import BYTES_MAX, Accept
+from twisted_kvs.links.ends.store import LinkStore
 
 LONG = Random(0).randbytes(300_000)
 """No compression makes it smaller."""
@@ -45,3 +49,54 @@ class RepeatedOfferTests(ChainCase):
         self.office("LPUSH", "shop7:jobs", LONG)
         self.advance(10)
         self.assertEqual([*map(len, self.shop.queue("jobs"))], [len(LONG)])
+
+
+@slow
+class BacklogTests(LineCase):
+    """The cost of an element does not grow with the backlog behind it."""
+
+    def setUp(self) -> None:
+        self.reads: list[int] = []
+        """The bytes in the replies of each step that a link has run."""
+        run = LinkStore.run
+
+        async def counting(store: LinkStore, *commands: Any, **options: Any) -> Any:
+            replies = await run(store, *commands, **options)
+            self.reads.append(_bytes_in(replies))
+            return replies
+
+        self.patch(LinkStore, "run", counting)
+        self.start()
+
+    def deliver(self, elements: list[bytes], *, jobs: bool = False) -> None:
+        """Let a backlog form during a cut, and then arrive in order."""
+        source, target = (self.office, self.shop) if jobs else (self.shop, self.office)
+        self.chain.cut_line()
+        for element in elements:
+            source("LPUSH", "shop7:jobs" if jobs else "orders", element)
+        self.reads.clear()
+        self.chain.heal()
+        self.advance(30)
+        self.assertTrue(target.queue("jobs" if jobs else "orders") == elements)
+        self.assertLessEqual(max(self.reads), BYTES_MAX + max(map(len, elements)) + 99)
+
+    def test_large_elements(self) -> None:
+        for jobs in False, True:
+            self.deliver([b"%02d" % n * 150_000 for n in range(30)], jobs=jobs)
+            self.assertLess(sum(self.reads), 4 * 30 * 300_000)
+
+    def test_small_elements_between_large_ones(self) -> None:
+        elements = [b"%02d" % n * (150_000 if n % 2 else 1) for n in range(60)]
+        self.deliver(elements)
+        self.assertLess(sum(self.reads), 8 * 30 * 300_000)
+
+    def test_small_elements_travel_in_full_batches(self) -> None:
+        self.deliver([b"%d" % n for n in range(300)])
+        batches = {one.batch.id: len(one.elements) for one in self.calls_of(Accept)}
+        self.assertEqual([*batches.values()], [100] * 3)
+
+
+def _bytes_in(reply: object) -> int:
+    if isinstance(reply, list):
+        return sum(map(_bytes_in, reply))
+    return len(reply) if isinstance(reply, bytes) else 0

@@ -39,6 +39,7 @@ import hashlib
 from collections import Counter
 from dataclasses import dataclass
 from itertools import accumulate, chain
+from math import isqrt
 
 from msgspec.structs import replace
 
@@ -98,14 +99,17 @@ class QueueEnd:
 
     async def offer(self, call: Offer) -> Offered:
         received = _latest(call.received)
-        ids = {one.id for one in received}
+        ids, removed = {one.id for one in received}, list[int]()
         while True:
             record = await self._load()
             sent = _latest([one for one in record.values if not one.digests])
             unconfirmed = [one for one in record.values if one.number > sent[0].number]
             if arrived := next((one for one in unconfirmed if one.id in ids), None):
-                await self._remove(record, arrived)
+                removed = await self._remove(record, arrived)
             elif last := next((one for one in sent if one.id in ids), None):
+                call = replace(
+                    call, count_max=_likely_count(call, removed, unconfirmed)
+                )
                 return await self._offer_oldest(record, last, unconfirmed, call)
             elif call.overrides == sent[0].id:
                 await self._save(record, [_resumed(sent[0], received[0])])
@@ -124,13 +128,12 @@ class QueueEnd:
         conflict = None if any(one.id in ids for one in sent) else sent[0]
         return Offered(0, is_repeat=bool(unconfirmed), conflict=conflict)
 
-    async def _remove(self, record: Record[Batch], arrived: Batch) -> None:
-        """Remove the elements of a batch that the target has, and confirm it."""
-        removals = [
-            self._on_list(b"LREM", b"-1", element)
-            for element in await self._find(record, arrived)
-        ]
+    async def _remove(self, record: Record[Batch], arrived: Batch) -> list[int]:
+        """Confirm a batch that has arrived; remove its elements, return their sizes."""
+        elements = await self._find(record, arrived)
+        removals = [self._on_list(b"LREM", b"-1", element) for element in elements]
         await self._save(record, [replace(arrived, digests=[])], *removals)
+        return [*map(len, elements)]
 
     async def _offer_oldest(
         self, record: Record[Batch], last: Batch, unconfirmed: list[Batch], call: Offer
@@ -161,19 +164,26 @@ class QueueEnd:
     async def _peek(
         self, record: Record[Batch], skip: int, count: int
     ) -> tuple[int, list[bytes]]:
-        """Return the length of the list, and some elements from its right end."""
-        indexes = b"%d" % -(skip + count), b"%d" % -(skip + 1)
-        try:
-            length, elements = await self.store.run(
+        """
+        Return the length of the list, and up to ``count`` elements from its right end.
+
+        ``LRANGE`` would read all of them, however large.  ``KVS.ELEMENTS`` stops after
+        about the bytes of a batch.  But it reads from the left, so a range that it has
+        not finished lacks the oldest elements, and must be read again, shorter.
+        """
+        while True:
+            indexes = b"%d:%d" % (-(skip + count), -(skip + 1))
+            length, (cursor, elements) = await self.store.run(
                 self._on_list(b"LLEN"),
-                self._on_list(b"LRANGE", *indexes),
+                self._on_list(b"KVS.ELEMENTS", b"list", indexes),
                 only_if=(record.condition,),
             )
-        except TooLarge:
-            if count == 1:
-                raise
-            return await self._peek(record, skip, max(count // 10, 1))
-        return length, elements[::-1] if skip < length else []
+            if cursor == b"0":
+                return length, elements[::-1] if skip < length else []
+            # The older elements may be smaller than those that were read, so take the
+            # geometric mean.  Drop at least a quarter, to need only a few tries.
+            count = min(count, length - skip)
+            count = max(min(isqrt(count * len(elements)), count * 3 // 4), 1)
 
     async def _find(self, record: Record[Batch], batch: Batch) -> list[bytes]:
         """
@@ -181,12 +191,12 @@ class QueueEnd:
         elements onto its right end.
         """
         missing, found, skip = Counter(batch.digests), list[bytes](), 0
+        count = len(batch.digests)
         while len(found) < len(batch.digests):
-            count = ELEMENTS_MAX if skip else len(batch.digests)
             _, elements = await self._peek(record, skip, count)
             if not elements:
                 break
-            skip += len(elements)
+            skip, count = skip + len(elements), min(2 * len(elements), ELEMENTS_MAX)
             for element in elements:
                 if missing[digest := _digest(element)]:
                     missing[digest] -= 1
@@ -234,6 +244,21 @@ def _latest(batches: list[Batch]) -> list[Batch]:
     """Return the batches with the highest number; an empty batch if there is none."""
     number = max((batch.number for batch in batches), default=0)
     return [batch for batch in batches if batch.number == number] or [Batch()]
+
+
+def _likely_count(call: Offer, removed: list[int], unconfirmed: list[Batch]) -> int:
+    """
+    Return how many elements to read for an offer, judged by the batch before.
+
+    :param removed: the sizes of that batch's elements, if this call has removed them.
+    """
+    if unconfirmed:
+        return min(max(len(one.digests) for one in unconfirmed), call.count_max)
+    if not any(removed):
+        return call.count_max
+    # Twice what fits, so that somewhat smaller elements still fill the batch.
+    fitting = min(2 * call.bytes_max, BYTES_MAX) * len(removed) // sum(removed)
+    return min(max(fitting, 1), call.count_max)
 
 
 def _resumed(sent: Batch, received: Batch) -> Batch:
