@@ -209,6 +209,51 @@ class ErasureTests(FilesCase):
         self.clock.pump([1] * 10)
         self.assertEqual(self.holders(), [])
 
+    def write_past_a_reader(self) -> None:
+        """Write until a checkpoint finds that a reader holds the WAL."""
+        for _ in range(40):
+            self.write(b"1" * 1_000_000)
+
+    def test_transfer_that_has_just_ended(self) -> None:
+        """The log does not blame another program for the node's own reader."""
+        self.write()
+        snapshot = self.storage.snapshot()
+        self.write_past_a_reader()
+        with capturedLogs() as events:
+            self.keep_busy(READER_WARNING_S - 1)
+            snapshot.close()
+            self.keep_busy(3 * READER_WARNING_S)
+        [line] = map(formatEvent, events)
+        self.assertIn("a transfer to a peer reads", line)
+
+    def test_long_reader_beside_a_transfer(self) -> None:
+        """The log names another program although a transfer has begun since."""
+        self.write()
+        with closing(apsw.Connection(str(self.path / "kvs.sqlite"))) as reader:
+            reader.execute("BEGIN; SELECT * FROM meta").fetchall()
+            self.write_past_a_reader()
+            with closing(self.storage.snapshot()), capturedLogs() as events:
+                self.write_past_a_reader()
+                self.keep_busy(3 * READER_WARNING_S)
+        [line] = map(formatEvent, events)
+        self.assertIn("another program reads", line)
+
+    def test_long_reader_after_a_transfer(self) -> None:
+        """The log names another program that holds the WAL when a transfer ends."""
+        self.write()
+        with (
+            closing(apsw.Connection(str(self.path / "kvs.sqlite"))) as reader,
+            capturedLogs() as events,
+        ):
+            with closing(self.storage.snapshot()):
+                reader.execute("BEGIN; SELECT * FROM meta").fetchall()
+                self.write_past_a_reader()
+                self.keep_busy(2 * READER_WARNING_S)
+            self.keep_busy(3 * READER_WARNING_S)
+        first, second = map(formatEvent, events)
+        self.assertIn("a transfer to a peer reads", first)
+        self.assertIn("another program reads", second)
+
 
 class CopyOnWriteTests(DamageTests):
     """The tests of damage run as on btrfs, where the index of the log is in memory."""

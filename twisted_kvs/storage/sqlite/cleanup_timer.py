@@ -41,7 +41,7 @@ class CleanupTimer:
 
     def __post_init__(self) -> None:
         self._timer: IDelayedCall | None = None
-        self._has_committed = False
+        self._has_committed = self._had_foreign_reader = False
         self._since_erase_s = self._pinned_s = 0.0
 
     def start(self, *, wrote: bool = False) -> None:
@@ -59,16 +59,20 @@ class CleanupTimer:
     def _tick(self) -> None:
         self._timer = None
         self._since_erase_s += IDLE_AFTER_S
+        space = self.writer.space
+        is_foreign = space.has_foreign_reader
+        if is_foreign != self._had_foreign_reader:  # Each reader gets its own warning.
+            self._had_foreign_reader, self._pinned_s = is_foreign, 0.0
         self._pinned_s = (
-            self._pinned_s + IDLE_AFTER_S if self.writer.space.wal_pinned_since else 0.0
+            self._pinned_s + IDLE_AFTER_S if space.wal_pinned_since else 0.0
         )
         if self._pinned_s == READER_WARNING_S:
             self._log.warn(
                 "the write-ahead log grows, and keeps deleted values, because {reader} "
                 "reads the database; that began at least {seconds:.0f} s ago",
-                reader="an export or a transfer to a peer"
-                if self.snapshots
-                else "another program",
+                reader="another program"
+                if is_foreign
+                else "an export or a transfer to a peer",
                 seconds=READER_WARNING_S - IDLE_AFTER_S,
             )
         if not (self._has_committed or self.is_maintaining() or self.snapshots):

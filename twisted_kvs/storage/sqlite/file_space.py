@@ -25,7 +25,7 @@ from __future__ import annotations
 
 import enum
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sized
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
@@ -115,14 +115,17 @@ class MaintenanceTask(enum.IntEnum):
 class FileSpace:
     """Decides when one SQLite database needs a checkpoint or a vacuum, and does it."""
 
-    def __init__(self, connection: apsw.Connection, *, removed: int) -> None:
+    def __init__(
+        self, connection: apsw.Connection, *, removed: int, snapshots: Sized = ()
+    ) -> None:
         """
         Start counting with an empty write-ahead log, as after a checkpoint.
 
         :param connection: the database's writing connection.
         :param removed: rows that may have been removed since the file was rewritten.
+        :param snapshots: the store's open snapshots, which another thread changes.
         """
-        self._connection = connection
+        self._connection, self._snapshots = connection, snapshots
         self._page_bytes: int = connection.pragma("page_size")
         self._wal_pages = 0
         """Pages written to the write-ahead log since the last checkpoint, estimated;
@@ -139,6 +142,9 @@ class FileSpace:
         self._copied_pages = -1
         self.wal_pinned_since: float | None = None
         """Since when a reader has kept the WAL from being reused; None if none does."""
+        self.has_foreign_reader = False
+        """Whether a checkpoint has found the WAL pinned since then while the store had
+        no snapshot.  Only the checkpoint can tell: the reader may have ended since."""
         self.saves_space = False
         self._is_nearly_full = self._is_growth_limited = False
         self._listed_pages = 0
@@ -246,9 +252,10 @@ class FileSpace:
         """
         self._checkpointed_pages += self._wal_pages
         self._wal_pages = 0
+        had_snapshots = bool(self._snapshots)
         wal_pages, copied = checkpoint_wal(self._connection)
         if wal_pages >= 0:
-            self._set_pinned(self._copied_pages == copied < wal_pages)
+            self._set_pinned(self._copied_pages == copied < wal_pages, had_snapshots)
             self._copied_pages = copied
         free, pages = self._free_and_total_pages()
         if (
@@ -259,7 +266,10 @@ class FileSpace:
             self._free_max = FREE_PAGES // 2
         return wal_pages * self._page_bytes
 
-    def _set_pinned(self, is_pinned: bool) -> None:
+    def _set_pinned(self, is_pinned: bool, had_snapshots: bool) -> None:
+        """:param had_snapshots: whether there were any when the checkpoint began."""
+        is_foreign = not (had_snapshots or self._snapshots)
+        self.has_foreign_reader = is_pinned and (self.has_foreign_reader or is_foreign)
         self.wal_pinned_since = (
             (self.wal_pinned_since or time.monotonic()) if is_pinned else None
         )
@@ -353,14 +363,14 @@ class FileSpace:
 
         :raises DiskFull: if the disk is full.
         """
-        connection = self._connection
+        connection, had_snapshots = self._connection, bool(self._snapshots)
         with report_full_disk(connection):
             connection.set_busy_timeout(TRUNCATE_BUSY_MS)
             try:
                 [(busy, _, _)] = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
             finally:
                 connection.set_busy_timeout(BUSY_MS)
-        self._set_pinned(bool(busy))
+        self._set_pinned(bool(busy), had_snapshots)
         if not busy:
             self._checkpointed_pages += self._wal_pages
             self._wal_pages = 0
