@@ -8,10 +8,12 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from tests.eviction.capped import CappedCase
-from twisted_kvs.core import unread
+from twisted_kvs.core import unread, versions
+from twisted_kvs.core.queries import listing
 from twisted_kvs.core.replica import long_values
 from twisted_kvs.core.versions import Outline, Version
 from twisted_kvs.node import Node
+from twisted_kvs.operators import conflicts
 from twisted_kvs.runtime import slices
 from twisted_kvs.simulation.world.disk import SimulatedDisk
 from twisted_kvs.simulation.world.redis_client import (
@@ -39,6 +41,7 @@ CONCURRENT: dict[str, Callable[[str, int], Words]] = {
     "list": lambda key, side: ("RPUSH", key, side),
 }
 """What each side of a partition does to a key, so that it gets two long siblings."""
+_TUNED = {"data_bytes_max": None, "compact_bytes": SIZE, "compact_turn_s": 0.0}
 
 
 class Loads:
@@ -81,13 +84,16 @@ class LoadsCase(CappedCase):
 
     def begin(self, policy: str = "noeviction", **tuned: Any) -> None:
         self.patch(unread, "LOADED_BYTES_MAX", 2 * SIZE)
+        self.patch(listing, "READ_BYTES_MAX", SIZE)
         self.patch(long_values, "CACHE_BYTES_MAX", 1)
-        # Virtual time does not pass during work, so let a long step pause each time.
+        self.patch(versions, "_MERGED_BYTES_MAX", SIZE)
+        # Virtual time does not pass during work, so let each slice end at once.
+        self.patch(conflicts, "UNITS_MAX", 2)
         for name, value in ("SLICE_S", 0.0), ("REST_S", 0.001), ("LOOK_US", 20):
             self.patch(slices, name, value)
         # The checkers' copies of the values would count as kept.
         self.patch(SimulatedDisk, "_remember", lambda *_: None)
-        self.start_capped(policy, 2, **{"data_bytes_max": None, **tuned})
+        self.start_capped(policy, 2, **{**_TUNED, **tuned})
         self.cluster.advance(3)
         self.line = self.connect(0)
         self.loads = [Loads(self.node(at)) for at in range(2)]

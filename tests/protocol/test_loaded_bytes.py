@@ -134,14 +134,14 @@ class WriterTests(LoadsCase):
 
     def test_import_of_hashes(self) -> None:
         self.prepare()
-        lines = [{"key": key, "type": "hash", "value": {"a": "b"}} for key in self.keys]
+        lines = [{"key": key, "kind": "hash", "value": {"a": "b"}} for key in self.keys]
         self.post("/v1/bulk", "\n".join(map(json.dumps, lines)), LINES)
         self.finish(KEYS, is_blind=not self.siblings)
         self.assertEqual(self.line.ask("HGETALL", self.keys[-1]), [b"a", b"b"])
 
     def test_import_of_lists(self) -> None:
         self.prepare()
-        lines = [{"key": key, "type": "list", "value": ["a"]} for key in self.keys]
+        lines = [{"key": key, "kind": "list", "value": ["a"]} for key in self.keys]
         self.post("/v1/bulk", "\n".join(map(json.dumps, lines)), LINES)
         self.finish(KEYS, is_blind=not self.siblings)
         self.assertEqual(self.line.ask("LRANGE", self.keys[-1], 0, -1), [b"a"])
@@ -179,9 +179,7 @@ class WriterTests(LoadsCase):
     def test_eviction(self) -> None:
         self.patch(evictor, "SLICE_BYTES", 2 * STORED)
         self.patch(evictor, "TURN_SLICES", 1)
-        self.prepare(
-            "allkeys-lru", data_bytes_max=3 * KEYS * STORED, compact_bytes=STORED
-        )
+        self.prepare("allkeys-lru", data_bytes_max=3 * KEYS * STORED)
         self.store("string", [f"new:{at}" for at in range(6 * KEYS)])
         self.assertLess(self.line.ask("EXISTS", *self.keys, limit_s=9), KEYS // 2)
 
@@ -191,7 +189,7 @@ class WriterTests(LoadsCase):
         self.cluster.kill(self.names[1])
         self.cluster.advance(5)
         self.assertEqual(self.line.ask("DEL", *self.keys, limit_s=30), KEYS)
-        self.cluster.start([self.names[1]])
+        self.cluster.start([self.names[1]], view=self.names)
         self.loads[1] = Loads(self.node(1))
         self.finish(0)
         self.assertEqual(self.loads[1].total, 0)

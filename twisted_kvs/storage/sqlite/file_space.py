@@ -1,6 +1,23 @@
 """
 Keep SQLite's files small: checkpoint the write-ahead log (WAL), and vacuum free pages.
 
+A client deletes 1,200 values of 2 MB.  SQLite puts their 600,000 pages on its free
+list.  A vacuum shortens the file page by page, and searches that list for each page: a
+millisecond each, and a quarter of an hour in all.  Larger slices do not help.  SQLite
+omits the search only if ``auto_vacuum = FULL`` returns all free pages in one
+transaction, which has no limit.
+
+So the free list stays short.  A transaction that makes it longer than
+``SHORT_LIST_PAGES`` vacuums as many pages as it has freed.  That adds little to the
+WAL: SQLite moves the file's last pages into those that it has just overwritten.
+
+A list can still be long, say after one transaction has deleted a whole store.  The
+store then fills the free pages with *filler*, pieces that belong to no value, which
+needs no search.  It deletes the filler like other garbage, with a short list.
+
+``CommitWriter`` and ``Reserve`` call ``FileSpace``.  The cases are in
+``tests/storage/sqlite/test_free_list.py``.
+
 Invariant: the work is done in short slices, because commits wait for each.
 """
 
@@ -8,7 +25,7 @@ from __future__ import annotations
 
 import enum
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sized
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
@@ -42,6 +59,13 @@ FREE_PAGES_DIVISOR = 10
 """A busy store vacuums free pages only if they are more than one in this many pages of
 the file, and more than ``FREE_PAGES``, because new rows would use them again.  An idle
 store returns all of them to the file system."""
+SHORT_LIST_PAGES = 8192
+"""To search a free list of this length takes about as long as to move a page."""
+LONG_LIST_PAGES = 8 * SHORT_LIST_PAGES
+"""A longer free list takes more time to search than to fill and to free again."""
+COMMIT_VACUUM_PAGES_MAX = SHORT_LIST_PAGES // 2
+"""The most pages that a transaction vacuums beside its own work, since clients wait.
+A slice of erasing frees an eighth of that."""
 VACUUM_SLICE_S = 0.004
 """Target duration of one incremental vacuum slice; commits wait for it."""
 VACUUM_FIRST_PAGES = 16
@@ -84,19 +108,24 @@ class MaintenanceTask(enum.IntEnum):
     and schedule ``DELETE_PIECES`` and ``TRUNCATE_WAL``."""
     DELETE_REPLACED = 11
     """Delete the rows of long values that commits have removed."""
+    WRITE_FILLER = 12
+    """Take some pages off a long free list."""
 
 
 class FileSpace:
     """Decides when one SQLite database needs a checkpoint or a vacuum, and does it."""
 
-    def __init__(self, connection: apsw.Connection, *, removed: int) -> None:
+    def __init__(
+        self, connection: apsw.Connection, *, removed: int, snapshots: Sized = ()
+    ) -> None:
         """
         Start counting with an empty write-ahead log, as after a checkpoint.
 
         :param connection: the database's writing connection.
         :param removed: rows that may have been removed since the file was rewritten.
+        :param snapshots: the store's open snapshots, which another thread changes.
         """
-        self._connection = connection
+        self._connection, self._snapshots = connection, snapshots
         self._page_bytes: int = connection.pragma("page_size")
         self._wal_pages = 0
         """Pages written to the write-ahead log since the last checkpoint, estimated;
@@ -113,7 +142,16 @@ class FileSpace:
         self._copied_pages = -1
         self.wal_pinned_since: float | None = None
         """Since when a reader has kept the WAL from being reused; None if none does."""
+        self.has_foreign_reader = False
+        """Whether a checkpoint has found the WAL pinned since then while the store had
+        no snapshot.  Only the checkpoint can tell: the reader may have ended since."""
         self.saves_space = False
+        self._is_nearly_full = self._is_growth_limited = False
+        self._listed_pages = 0
+        """The length of the free list after the last transaction."""
+        self._has_long_list = False
+        """True from when the free list is long until it is short again."""
+        self._note_list()
 
     def count(self, pages: int, *, removed: int = 0) -> None:
         """
@@ -158,6 +196,10 @@ class FileSpace:
             self.saves_space = saves_space
             self._connection.pragma("secure_delete", "FAST" if saves_space else "ON")
 
+    def set_nearly_full(self, is_nearly_full: bool) -> None:
+        """A nearly full disk gets no filler, which would count as used space."""
+        self._is_nearly_full = is_nearly_full
+
     @contextmanager
     def erasing_by_vacuum(self) -> Iterator[None]:
         """
@@ -177,9 +219,11 @@ class FileSpace:
         """Fail transactions with a full disk if the database grows by over ``size``."""
         pages = self._free_and_total_pages()[1] + size // self._page_bytes
         self._connection.execute(f"PRAGMA max_page_count = {pages}").fetchall()
+        self._is_growth_limited = True
         try:
             yield
         finally:
+            self._is_growth_limited = False
             self._connection.execute(f"PRAGMA max_page_count = {_PAGES_MAX}").fetchall()
 
     @property
@@ -187,6 +231,8 @@ class FileSpace:
         if self._wal_pages * self._page_bytes >= CHECKPOINT_BYTES:
             return MaintenanceTask.CHECKPOINT
         # While a reader holds the WAL, a vacuum would only make it longer.
+        if self._has_long_list and not (self.wal_pinned_since or self._is_nearly_full):
+            return MaintenanceTask.WRITE_FILLER
         if self._free_max is not None and not self.wal_pinned_since:
             return MaintenanceTask.INCREMENTAL_VACUUM
         if self._wants_full_vacuum and not self.wal_pinned_since:
@@ -206,9 +252,10 @@ class FileSpace:
         """
         self._checkpointed_pages += self._wal_pages
         self._wal_pages = 0
+        had_snapshots = bool(self._snapshots)
         wal_pages, copied = checkpoint_wal(self._connection)
         if wal_pages >= 0:
-            self._set_pinned(self._copied_pages == copied < wal_pages)
+            self._set_pinned(self._copied_pages == copied < wal_pages, had_snapshots)
             self._copied_pages = copied
         free, pages = self._free_and_total_pages()
         if (
@@ -219,7 +266,10 @@ class FileSpace:
             self._free_max = FREE_PAGES // 2
         return wal_pages * self._page_bytes
 
-    def _set_pinned(self, is_pinned: bool) -> None:
+    def _set_pinned(self, is_pinned: bool, had_snapshots: bool) -> None:
+        """:param had_snapshots: whether there were any when the checkpoint began."""
+        is_foreign = not (had_snapshots or self._snapshots)
+        self.has_foreign_reader = is_pinned and (self.has_foreign_reader or is_foreign)
         self.wal_pinned_since = (
             (self.wal_pinned_since or time.monotonic()) if is_pinned else None
         )
@@ -238,6 +288,21 @@ class FileSpace:
         self._free_max = 0
         self._wants_full_vacuum = self._removed_rows * FULL_VACUUM_DIVISOR > rows
         self._wants_truncation = self._is_idle_cleanup = True
+
+    def keep_list_short(self) -> None:
+        """Vacuum what the open transaction has freed beyond a short free list."""
+        free, kept = self._connection.pragma("freelist_count"), self._listed_pages
+        pages = min(free - max(kept, SHORT_LIST_PAGES), COMMIT_VACUUM_PAGES_MAX)
+        # On a full disk the WAL may have no room for the moved pages.
+        if pages > 0 and free <= LONG_LIST_PAGES and not self._is_growth_limited:
+            self._connection.pragma("incremental_vacuum", pages)
+            self._wal_pages += pages
+        self._note_list()
+
+    def _note_list(self) -> None:
+        self._listed_pages = self._connection.pragma("freelist_count")
+        limit = SHORT_LIST_PAGES if self._has_long_list else LONG_LIST_PAGES
+        self._has_long_list = self._listed_pages > limit
 
     def vacuum_incrementally(self) -> None:
         """
@@ -262,7 +327,8 @@ class FileSpace:
         elif took_s < VACUUM_SLICE_S / 2:
             self._vacuum_pages += 1 + self._vacuum_pages // 4
         self._wal_pages += 2 * pages
-        if self._free_and_total_pages()[0] >= free:
+        self._note_list()
+        if self._listed_pages >= free:
             # This has freed no page, so the file cannot shrink.  Stop trying.
             self._free_max = None
 
@@ -277,6 +343,7 @@ class FileSpace:
             with report_full_disk(self._connection):
                 self._connection.execute("VACUUM")
             self._removed_rows = 0
+            self._note_list()
 
     def finish_cleanup(self) -> None:
         """
@@ -296,14 +363,14 @@ class FileSpace:
 
         :raises DiskFull: if the disk is full.
         """
-        connection = self._connection
+        connection, had_snapshots = self._connection, bool(self._snapshots)
         with report_full_disk(connection):
             connection.set_busy_timeout(TRUNCATE_BUSY_MS)
             try:
                 [(busy, _, _)] = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
             finally:
                 connection.set_busy_timeout(BUSY_MS)
-        self._set_pinned(bool(busy))
+        self._set_pinned(bool(busy), had_snapshots)
         if not busy:
             self._checkpointed_pages += self._wal_pages
             self._wal_pages = 0
