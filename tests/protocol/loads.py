@@ -41,7 +41,7 @@ CONCURRENT: dict[str, Callable[[str, int], Words]] = {
     "list": lambda key, side: ("RPUSH", key, side),
 }
 """What each side of a partition does to a key, so that it gets two long siblings."""
-_TUNED = {"data_bytes_max": None, "compact_bytes": SIZE, "compact_turn_s": 0.0}
+_TUNED = {"data_bytes_max": None, "compact_bytes": SIZE, "compact_turn_s": 1e-9}
 
 
 class Loads:
