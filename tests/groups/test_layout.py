@@ -93,16 +93,6 @@ class LayoutTests(SynchronousTestCase):
         in_memory = self.lay_out(KVS_DATA_DIR="")
         self.assertEqual({one.configuration.directory for one in in_memory}, {None})
 
-    def test_memory_for_bodies(self) -> None:
-        """Groups share the default; a limit that is set counts for each."""
-        for mib, settings in (
-            (128, {}),
-            (32, {"KVS_GROUPS": "16"}),
-            (64, {"KVS_BODY_BYTES_IN_FLIGHT_MAX": str(64 * MIB)}),
-        ):
-            found = self.lay_out(**settings)[0].configuration.settings
-            self.assertEqual(found.body_bytes_in_flight_max, mib * MIB)
-
     def test_cap(self) -> None:
         """The cap is for the machine: its groups get equal shares."""
         groups = self.lay_out(KVS_DATA_BYTES_MAX="1gb")

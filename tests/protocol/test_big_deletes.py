@@ -8,6 +8,7 @@ from tests.resp.notifications import PATTERN, told
 from tests.resp.redis_case import RedisCase
 from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.core import unread
+from twisted_kvs.core.memory_limits import PLENTY
 from twisted_kvs.core.messages.losses import AskLosses
 from twisted_kvs.core.replica.operations.step_snapshot import StepSnapshot
 from twisted_kvs.core.replica.state import Commit
@@ -140,7 +141,9 @@ class ReadTests(BurstCase):
         self.line.send("DEL", *KEYS)
         self.cluster.advance(0.05)
         self.assertTrue(self.node(0).replica.antichains.has_unread)
-        snapshot = StepSnapshot(self.node(0).replica, locks=False)
+        snapshot = StepSnapshot(
+            self.node(0).replica, locks=False, former_bytes_max=PLENTY.former_bytes
+        )
         disk.is_stalled = False
         self.cluster.advance(15)
         values = {one.value for key in KEYS for one in snapshot.siblings(key)}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tests.memory_limits import patch_limits
 from tests.selection import slow
 from twisted_kvs.commands import meter
 from twisted_kvs.limits.admission import PortState
@@ -213,7 +214,7 @@ class LimitTests(OneNodeCase):
     def test_values_that_are_named_again(self) -> None:
         """Each use of a value counts for the limit, in a transaction too."""
         self.patch(meter, "BYTES_MAX", 8000)
-        self.patch(meter, "REPLY_BYTES_MAX", 32_000)
+        patch_limits(self, reply_bytes=32_000)
         self.ask("SET", "a", "x" * 1000)
         self.assertEqual(self.ask("MGET", *["a"] * 30), [b"x" * 1000] * 30)
         self.assert_refused(self.ask("MGET", *["a"] * 33), "the limit for what one")
@@ -231,7 +232,7 @@ class LimitTests(OneNodeCase):
 
     def test_reports_in_a_transaction(self) -> None:
         """The replies of reports in a transaction have a limit, too."""
-        self.patch(meter, "REPLY_BYTES_MAX", 10_000)
+        patch_limits(self, reply_bytes=10_000)
         self.assert_replies(("MULTI", "OK"), *[("COMMAND", "QUEUED")] * 10)
         replies = self.ask("EXEC")
         assert isinstance(replies, list)

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs, formatEvent
 
+from tests.memory_limits import patch_limits
 from tests.selection import slow
 from tests.web.backup_case import JSON, PROXY, REPLICA, BackupCase
 from twisted_kvs.core.causality import Name
@@ -136,7 +137,7 @@ class PreloadTests(RedisCase):
 
     def test_no_room(self) -> None:
         """Values of failed conditions take limited memory; then pushes are whole."""
-        self.patch(large_values, "RECEIVED_BYTES_MAX", 4 * MIB)
+        patch_limits(self, preloaded_bytes=4 * MIB)
         self.assertEqual(self.line.ask("SETNX", "k", NOISE), 0)
         self.assert_everywhere(b"old")
         self.assertEqual(self.line.ask("SET", "k", NOISE), "OK")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import tracemalloc
 
+from tests.memory_limits import patch_limits
 from tests.resp.order_case import FailoverCase
 from tests.resp.queues import internal_keys, jobs
 from tests.resp.redis_case import OneNodeCase
@@ -130,8 +131,8 @@ class OneNodeTests(OneNodeCase):
         """A search reads any number of bytes; what a step keeps of them is limited."""
         pushed = jobs("j", 20, 2000)
         self.ask("RPUSH", "k", *pushed)
-        for name in "BYTES_MAX", "REPLY_BYTES_MAX", "MEMORY_BYTES_MAX":
-            self.patch(meter, name, 30_000)
+        self.patch(meter, "BYTES_MAX", 30_000)
+        patch_limits(self, reply_bytes=30_000, step_bytes=30_000)
         self.patch(row_buffer, "CACHED_BYTES_MAX", 5000)
         for command in "RENAME k l", "LPOP k 20", "SORT k ALPHA LIMIT 0 0":
             self.assert_refused(self.ask(*command.split()), "30000 bytes")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import Any
 
+from tests.memory_limits import patch_limits
 from tests.selection import slow
 from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.commands import meter, steps
@@ -156,7 +157,7 @@ class ListingTests(OneNodeCase):
 
     def test_all_or_nothing(self) -> None:
         """A write before a listing is dropped if a limit ends the transaction."""
-        self.patch(meter, "REPLY_BYTES_MAX", 3000)
+        patch_limits(self, reply_bytes=3000)
         self.patch(meter, "BYTES_MAX", 3000)
         self.ask("SET", "big", "x" * 1000)
         for listing in "KEYS *", "SCAN 0", "DBSIZE", "RANDOMKEY":

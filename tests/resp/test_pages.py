@@ -6,6 +6,7 @@ import random
 from collections import Counter
 from typing import Any
 
+from tests.memory_limits import patch_limits
 from tests.resp.pages_case import (
     SCRIPT,
     TINY,
@@ -21,7 +22,6 @@ from twisted_kvs.core.crdt.contents import ValueKind, content_of
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
 from twisted_kvs.core.crdt.state import History, State
 from twisted_kvs.core.keys.rows import rows_of
-from twisted_kvs.core.pages import summaries
 from twisted_kvs.core.pages.paths import is_full, pages_of
 from twisted_kvs.core.pages.tree import PageTree
 from twisted_kvs.core.settings import PageSize
@@ -189,7 +189,7 @@ class HeadTests(PagesCase):
 
     def test_summaries_without_room(self) -> None:
         """A transaction ends, although each of its summaries would drop the others."""
-        self.patch(summaries, "BYTES_MAX", 1)
+        patch_limits(self, summaries_bytes=1)
         self.begin()
         for key in "abc":
             self.ask("SADD", key, *range(200))
@@ -334,7 +334,7 @@ class SummaryTests(PagesCase):
 
     def test_memory(self) -> None:
         """Above the limit, the summaries that were used least recently go."""
-        self.patch(summaries, "BYTES_MAX", 150_000)
+        patch_limits(self, summaries_bytes=150_000)
         self.begin(PageSize(items=2))
         for key in "abcdef":
             self.fill(key)

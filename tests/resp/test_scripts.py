@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 from functools import partial
 
+from tests.memory_limits import patch_limits
 from tests.selection import slow
 from twisted_kvs.commands import meter
 from twisted_kvs.commands.keyspace import script_limits
@@ -71,7 +72,7 @@ class ScriptTests(OneNodeCase):
     def test_limits_cannot_be_caught(self) -> None:
         """An error that Redis would not give names its limit, and drops the writes."""
         self.patch(meter, "BYTES_MAX", 5000)
-        self.patch(meter, "REPLY_BYTES_MAX", 5000)
+        patch_limits(self, reply_bytes=5000)
         for rest, error in (
             ("redis.pcall('keys', string.rep('k', 1025))", "patterns is 1024 bytes"),
             ("redis.pcall('publish', '__keyspace@0__:a', 1)", "it is reserved"),

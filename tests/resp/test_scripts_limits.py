@@ -6,8 +6,8 @@ from functools import partial
 
 from twisted.logger import capturedLogs
 
+from tests.memory_limits import patch_limits
 from tests.selection import slow
-from twisted_kvs.lua import process
 
 from .redis_case import OneNodeCase
 
@@ -24,8 +24,8 @@ class ScriptLimitTests(OneNodeCase):
         self.start(1, k=1, script_cpu_s=0.25)
         self.cluster.advance(1)
         self.ask = partial(self.connect().ask, limit_s=60)
-        self.patch(process, "LONG_MEMORY_BYTES", 2**25)
-        self.patch(process, "REPLY_BYTES_MAX", 2**23)
+        patch_limits(self, script_bytes=2**25)
+        patch_limits(self, reply_bytes=2**23)
 
     def assert_ended(self, text: str, *scripts: str) -> None:
         """Check that scripts are ended, and that the next one runs."""
@@ -49,13 +49,13 @@ class ScriptLimitTests(OneNodeCase):
     def test_slow_script(self) -> None:
         """By default, one that is merely slow or large has its result."""
         self.start(1, k=1)
-        self.patch(process, "LONG_MEMORY_BYTES", 2**29)
+        patch_limits(self, script_bytes=2**29)
         script = "for _ = 1, 5e7 do end return #(('x'):rep(2^10):rep(2^16))"
         self.assertEqual(self.connect().ask("EVAL", script, 0, limit_s=60), 2**26)
 
     def test_many_scripts(self) -> None:
         """Those that were compiled before leave a script its memory."""
-        self.patch(process, "LONG_MEMORY_BYTES", 2**20)
+        patch_limits(self, script_bytes=2**20)
         for length in range(2**16, 2**16 + 300):
             self.assertEqual(self.ask("EVAL", f"return #'{'x' * length}'", 0), length)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from tests.memory_limits import patch_limits
 from tests.selection import slow
 from twisted_kvs.commands import meter
 from twisted_kvs.core.auth.access_tokens import AccessToken
@@ -69,7 +70,7 @@ class VariablesTests(VariablesCase):
 
     def test_transactions(self) -> None:
         """Their calls see each other, and count only if the step succeeds."""
-        self.patch(meter, "REPLY_BYTES_MAX", 3000)
+        patch_limits(self, reply_bytes=3000)
         self.patch(meter, "BYTES_MAX", 3000)
         self.ask("SET", "big", "x" * 4000)
         replies = []

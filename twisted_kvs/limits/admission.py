@@ -22,8 +22,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from twisted_kvs.core.errors import KVSError, Overloaded
-from twisted_kvs.core.settings import MIB, Settings
-from twisted_kvs.core.values import VALUE_BYTES_MAX
+from twisted_kvs.core.settings import Settings
 from twisted_kvs.metrics import Metric, RequestMetrics, gauge, metrics_of
 from twisted_kvs.runtime.freezes import Freezes
 
@@ -33,11 +32,6 @@ from .refused_writes import RefusedWrites
 
 PEER_REQUESTS_MAX = 1024
 """Limit for peers' requests in flight; fixed, and far above any need."""
-HEAD_BYTES_MAX = 32 * MIB
-"""Limit for the incomplete headers of all requests together."""
-ANSWER_BYTES_MAX = 64 * MIB
-"""Limit for the unread answers of all clients together.  Up to 64 KiB per connection,
-which Twisted buffers without pausing its producer, are not counted."""
 LOADS_MAX = 16
 """Limit for concurrent bulk loads, whose bodies are read while they arrive.  Each takes
 a few MiB, and more of them at once would not be faster."""
@@ -50,7 +44,6 @@ TURN_S = 0.2
 A request may wait for one turn, for the rest of the next, and for the disk.  With 0.5 s
 for the disk, its answer takes less than the promised second."""
 STRANGERS_LOG_S = 60.0
-assert 2 * VALUE_BYTES_MAX < ANSWER_BYTES_MAX
 
 _log = Logger()
 
@@ -67,6 +60,10 @@ class BoundedCounter:
     The amount in use.  A caller adds to it directly if it has checked before, or must
     not fail.
     """
+
+    @property
+    def is_half_used(self) -> bool:
+        return self.used > self._limit // 2
 
     def check(self, amount: int) -> None:
         """Raise ``Overloaded`` if ``amount`` would exceed the limit."""
@@ -176,11 +173,11 @@ class PortState:
     ) -> None:
         """:param freezes: those of the node, if it has peers that could show any."""
         self.settings, self.freezes = settings, freezes or Freezes(clock.seconds)
-        self.turn = LoadShedder(clock)
+        self.turn, memory = LoadShedder(clock), settings.memory
         self.header_bytes = BoundedCounter(
-            HEAD_BYTES_MAX, "bytes for incomplete request headers"
+            memory.headers_bytes, "bytes for incomplete request headers"
         )
-        self.answers = BoundedCounter(ANSWER_BYTES_MAX, "bytes for unread answers")
+        self.answers = BoundedCounter(memory.answers_bytes, "bytes for unread answers")
         bytes_max = settings.body_bytes_in_flight_max
         self.clients = RequestBudget(settings.requests_in_flight_max, bytes_max)
         self.peers = RequestBudget(PEER_REQUESTS_MAX, bytes_max)
@@ -252,6 +249,11 @@ class PortState:
                 "peers": self.peers.requests.used,
             },
             "asker",
+        )
+        yield gauge(
+            "kvs_memory_limit_bytes",
+            "The memory that this process has, from which its limits follow.",
+            self.settings.memory.process_bytes,
         )
         yield gauge(
             "kvs_connections",

@@ -20,6 +20,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.keys.link_rules import MESSAGE_BYTES_MAX
+from twisted_kvs.core.memory_limits import PLENTY
 from twisted_kvs.core.settings import MIB
 
 from .admission import BoundedCounter, PortState
@@ -40,9 +41,7 @@ SHOP_BYTES_MAX = MESSAGE_BYTES_MAX * 3 // 2
 Limit for the request bodies and unread answers of one shop: the largest message, and
 half as much again for the other rules of its link.
 """
-UNREAD_BYTES_MAX = 128 * MIB
-"""Limit for the unread answers of all shops together."""
-assert UNREAD_BYTES_MAX >= 2 * SHOP_BYTES_MAX, "one shop must not take it all"
+assert PLENTY.shop_answers_bytes >= 2 * SHOP_BYTES_MAX, "one shop must not take it all"
 SMALL_BYTES = 64 * 1024
 """A request or answer up to this size, such as a report or an order, passes even while
 large ones are refused."""
@@ -80,7 +79,7 @@ class Shops:
         self._shops: dict[str, Shop] = {}
         self._answer_refused_at = -math.inf
         self.answers = BoundedCounter(
-            UNREAD_BYTES_MAX, "bytes that shops have not read"
+            state.settings.memory.shop_answers_bytes, "bytes that shops have not read"
         )
 
     def admit(self, token: LinkToken, connection: ShopConnection, length: int) -> Shop:

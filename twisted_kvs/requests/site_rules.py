@@ -21,6 +21,7 @@ from twisted_kvs.commands.node_state.list_reads import ListReads, RequestReads
 from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.causality import Dot, VersionVector, covers, leq
 from twisted_kvs.core.keys.rules import LOCAL, KeyRule, KeyRules, strictest
+from twisted_kvs.core.memory_limits import MemoryLimits
 from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.own_standing import OwnStanding
@@ -34,9 +35,10 @@ class SiteRules:
     _members: Members
     _replica: Replica
     _standing: OwnStanding
+    _memory: MemoryLimits
 
     def __attrs_post_init__(self) -> None:
-        self.list_reads = ListReads(self._members.me)
+        self.list_reads = ListReads(self._members.me, self._memory)
 
     def of(self, plans: Sequence[StepPlan]) -> KeyRule:
         """Return the strictest rule of the keys that some steps name."""

@@ -497,6 +497,7 @@ def start_lines(
     return (
         f"node {configuration.me} listens on {listen}; release: {RELEASE}; "
         f"data directory: {configuration.directory or 'none, memory only'}; "
+        f"memory: {configuration.settings.memory.process_bytes // 2**20} MiB; "
         f"K: {configuration.replica_count or 'not set'}; VIEW: {view}",
         f"to see the cluster and its keys, open {scheme}://{configuration.me}/ui in a "
         f"browser{'' if configuration.redis_listen else no_redis}",

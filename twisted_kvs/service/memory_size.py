@@ -6,8 +6,8 @@ Limits for that size let the kernel kill the node.  The real limit is in the fil
 the process's cgroup, or of an ancestor: Kubernetes also limits the pod, and systemd the
 slice.
 
-``tap.py`` calls ``find_memory_bytes`` once, at the start.  ``core/memory_limits.py``
-derives the limits from the result.
+``tap.py`` calls ``find_memory_bytes`` and ``fit_memory`` once, at the start.
+``core/memory_limits.py`` derives the limits.
 
 Tests: ``tests/service/test_memory_size.py``.
 """
@@ -17,12 +17,26 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path, PurePosixPath
+
+from twisted_kvs.core.memory_limits import MemoryLimits
+
+from .configuration.options import Configuration
+from .configuration.variables import LIMITS
 
 _ROOT = Path("/")
 _LIMIT_FILES = "memory.max", "memory.high", "memory.limit_in_bytes"
 """Two files of cgroup v2, and one of v1.  Above ``memory.high`` the kernel does not
 kill a process, but slows it down so much that its peers believe it dead."""
+
+
+def fit_memory(configuration: Configuration, total_bytes: int) -> Configuration:
+    """Return a configuration whose limits fit the memory, unless they were set."""
+    memory = MemoryLimits.of(total_bytes, configuration.groups)
+    chosen = [limit.field for limit in LIMITS if limit.name in configuration.given]
+    settings = configuration.settings.with_memory(memory, chosen=chosen)
+    return replace(configuration, settings=settings)
 
 
 def find_memory_bytes(root: Path = _ROOT) -> int:

@@ -55,7 +55,7 @@ def fit_connections(
     if soft == resource.RLIM_INFINITY or soft >= needed:
         return settings
     capacity = soft - min(RESERVED, soft // 2)
-    if settings.connections_max != Settings().connections_max:
+    if settings.connections_max != settings.memory.connections:
         raise BadConfiguration(
             f"KVS_CONNECTIONS_MAX (--connections-max): got {settings.connections_max}, "
             f"expected at most {capacity}, since the process may open only {soft} "

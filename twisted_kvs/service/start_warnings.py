@@ -8,6 +8,7 @@ have no effect are the subject of ``unused_settings.py``.
 
 from __future__ import annotations
 
+from twisted_kvs.core.memory_limits import LEAST_BYTES, MIB
 from twisted_kvs.core.names import is_loopback
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.peers.sockets.certificates import Certificates
@@ -28,7 +29,13 @@ def start_warnings(
     is_local = is_loopback(configuration.me) and "interface=" in listen
     in_memory = configuration.directory is None
     evicts_all = settings.evicts and settings.eviction_policy.startswith("allkeys")
+    memory_mib = settings.memory.process_bytes // MIB
     table: tuple[tuple[object, str], ...] = (
+        (
+            memory_mib < LEAST_BYTES // MIB,
+            f"each process of this node has only {memory_mib} MiB of memory, so large "
+            f"values can get it killed; give it at least {LEAST_BYTES // MIB} MiB",
+        ),
         (
             secrets.is_default and not configuration.lacks_secret,
             "this node uses the public default secret: anyone who reaches its port can "

@@ -14,7 +14,7 @@ from threading import Event, Thread
 
 from tests.process.asking import get, put, status
 from tests.process.harness import free_names, wait_until
-from twisted_kvs.limits.admission import ANSWER_BYTES_MAX
+from twisted_kvs.core.memory_limits import PLENTY
 
 from .case import WorstCase, number_wanted
 from .crowd import (
@@ -227,7 +227,7 @@ class OverloadTests(WorstCase):
             f"100 unfinished bodies, 6000 untaken answers: {grown / MIB:.0f} MiB"
         )
         self.assertGreaterEqual(refused, 100 - BODIES // MIB)
-        bound = 2 * BODIES + 3 * ANSWER_BYTES_MAX + 400 * CONNECTION_BYTES
+        bound = 2 * BODIES + 3 * PLENTY.answers_bytes + 400 * CONNECTION_BYTES
         self.assertLess(grown, bound + BESIDE_BYTES)
         self.assert_alive_and_told()
         wait_until("room", lambda: get(self.victim, "key1").status == 200)

@@ -8,6 +8,7 @@ from dataclasses import replace
 from twisted.internet.task import Clock
 
 from tests.selection import slow
+from twisted_kvs.core.memory_limits import PLENTY
 from twisted_kvs.limits import admission
 from twisted_kvs.limits.connection_limit import OVER_LIMIT_MAX
 from twisted_kvs.web.port.connection import OVER_LIMIT_S
@@ -118,7 +119,7 @@ class MemoryTests(CrowdCase):
     def test_unfinished_heads_are_bounded(self) -> None:
         """All unfinished heads have one limit; a head over the limit gets 503."""
         head = b"GET /kv-store/k HTTP/1.1\r\nX: " + b"x" * (HEAD_BYTES_MAX // 2)
-        fit = admission.HEAD_BYTES_MAX // len(head)
+        fit = PLENTY.headers_bytes // len(head)
         for _ in range(fit):
             self.assertEqual(self.send(head).heard, b"")
         self.assertGreater(self.site.state.header_bytes.used, fit * HEAD_BYTES_MAX // 2)
@@ -147,18 +148,18 @@ class MemoryTests(CrowdCase):
     def test_unread_health_checks_are_bounded(self) -> None:
         """Over the limit for answers, a client gets one health check, but not two."""
         self.right = Right.NONE
-        self.site.state.answers.take(admission.ANSWER_BYTES_MAX)
+        self.site.state.answers.take(PLENTY.answers_bytes)
         first = Answer(self.send(GET + GET).heard)
         self.assertEqual(first.status, 200)
         self.assert_refused(Answer(first.rest))
-        self.site.state.answers.give_back(admission.ANSWER_BYTES_MAX)
+        self.site.state.answers.give_back(PLENTY.answers_bytes)
 
     def test_unread_answers_are_bounded(self) -> None:
         """All unread answers have one limit; new requests over the limit get 503."""
         held = self.site.state.answers
         self.resource.keep = True
         waiting = self.send(GET)
-        held.take(admission.ANSWER_BYTES_MAX)
+        held.take(PLENTY.answers_bytes)
         self.resource.keep = False
         self.assert_refused(self.ask(GET))
         # A request that was executed is answered all the same.
@@ -166,7 +167,7 @@ class MemoryTests(CrowdCase):
         self.net.flush()
         self.net.advance(0)
         self.assertEqual(Answer(waiting.heard).status, 200)
-        held.give_back(admission.ANSWER_BYTES_MAX)
+        held.give_back(PLENTY.answers_bytes)
         self.assertEqual(self.ask(GET).status, 200)
 
 

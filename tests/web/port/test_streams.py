@@ -14,7 +14,7 @@ from tests.memory_network import MemoryTransport
 from tests.web.fakes import no_link
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.errors import Unanswered, Unauthorized
-from twisted_kvs.limits.admission import ANSWER_BYTES_MAX
+from twisted_kvs.core.memory_limits import PLENTY
 from twisted_kvs.limits.outbox import CLOSE_S
 from twisted_kvs.limits.port import SWEEP_S
 from twisted_kvs.metrics import Kind
@@ -281,7 +281,7 @@ class EndTests(StreamCase):
 
     def test_clients_that_take_nothing_leave_room_for_answers(self) -> None:
         """Unread pieces may use only half of the limit for unread answers."""
-        size = ANSWER_BYTES_MAX // 2 - 1000
+        size = PLENTY.answers_bytes // 2 - 1000
         servers = []
         for client, feed in self.watchers():
             servers.append(self.freeze(client))

@@ -225,7 +225,9 @@ class PagedItems(PageTree, Mapping[bytes, bytes]):
             budget = context.node.page_size.summarized << doublings
             budget += 2 * len(self.unstored)
             budget = 0 if self.key in summaries.wanted else budget
-            summaries.use(self.key, context.wall_us)
+            summaries.use(
+                self.key, context.wall_us, context.node.memory.summaries_bytes
+            )
         if summary.dirty and context.long:
             summaries.refresh(self, summary, math.inf)
         elif summary.dirty:

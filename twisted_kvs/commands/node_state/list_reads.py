@@ -41,6 +41,7 @@ from msgspec.structs import replace
 
 from twisted_kvs.core.causality import Dot, Name
 from twisted_kvs.core.lru_cache import LruCache
+from twisted_kvs.core.memory_limits import PLENTY, MemoryLimits
 from twisted_kvs.core.messages.requests import ListRead
 
 Ranges: TypeAlias = dict[bytes, tuple[int, int]]
@@ -129,9 +130,11 @@ class ListReads:
     the record ends.
     """
 
-    def __init__(self, me: Name) -> None:
+    def __init__(self, me: Name, memory: MemoryLimits = PLENTY) -> None:
         self.me = me
-        self._records: LruCache[str, ListRead] = LruCache(BYTES_MAX, size=_size)
+        self._records: LruCache[str, ListRead] = LruCache(
+            memory.cache(BYTES_MAX), size=_size
+        )
         self.get = self._records.get
         self.is_used = False
         self.uncommitted: WeakValueDictionary[str, _Change] = WeakValueDictionary()

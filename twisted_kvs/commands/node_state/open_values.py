@@ -22,6 +22,7 @@ from twisted_kvs.core.crdt.contents import Items, is_paged, unpack_content
 from twisted_kvs.core.crdt.heads import trees_of
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.lru_cache import LruCache
+from twisted_kvs.core.memory_limits import PLENTY, MemoryLimits
 from twisted_kvs.core.pages.paths import pages_of, path_of
 from twisted_kvs.core.values import merges
 from twisted_kvs.core.versions import Antichain
@@ -44,8 +45,8 @@ class _Decoded(Struct, frozen=True, gc=False):
 class OpenValues:
     """Decodes collections for commands that only read them."""
 
-    def __init__(self) -> None:
-        self._cache = LruCache[bytes, _Decoded](BYTES_MAX, size=_size)
+    def __init__(self, memory: MemoryLimits = PLENTY) -> None:
+        self._cache = LruCache[bytes, _Decoded](memory.cache(BYTES_MAX), size=_size)
 
     def items(self, value: bytes) -> Items:
         """Return the items of a stored collection or page; do not modify them."""

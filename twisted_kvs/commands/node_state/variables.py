@@ -24,6 +24,7 @@ from __future__ import annotations
 from typing import NamedTuple, TypeAlias
 
 from twisted_kvs.core.lru_cache import LruCache
+from twisted_kvs.core.memory_limits import MemoryLimits
 
 BYTES_MAX = 32 * 2**20
 """Limit for all variables of a node; a library has at most 1 MiB for each prefix."""
@@ -40,6 +41,6 @@ class VariablesOwner(NamedTuple):
 Variables: TypeAlias = LruCache[VariablesOwner, bytes]
 
 
-def no_variables() -> Variables:
+def no_variables(memory: MemoryLimits) -> Variables:
     """Return the variables of a node that has just started."""
-    return LruCache(BYTES_MAX, size=lambda owner, text: 300 + len(text))
+    return LruCache(memory.cache(BYTES_MAX), size=lambda owner, text: 300 + len(text))

@@ -23,7 +23,6 @@ from twisted_kvs.core.cluster.view import Member, ReplicaCount, View
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.core.names import PORT_MAX, split_name
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.service.announcing import address_of
 from twisted_kvs.service.configuration.options import Configuration
 from twisted_kvs.service.configuration.variables import (
@@ -45,8 +44,6 @@ from twisted_kvs.service.listening import (
 from twisted_kvs.slots import SlotRange
 
 from .splitting import directory_of
-
-BODY_BYTES_MIN = 2 * VALUE_BYTES_MAX
 
 
 class PortRange(NamedTuple):
@@ -135,7 +132,7 @@ def lay_out(machine: Configuration, reactor: IReactorCore) -> list[GroupLayout]:
                 and _with_port_offset(announced, slot_range.number),
                 directory=root and str(directory_of(Path(root), slot_range)),
                 secrets=machine.secrets.labelled(slot_range.label),
-                settings=_divide_limits(machine.settings, groups),
+                settings=_divide_cap(machine.settings, groups),
             ),
             slot_range,
             http,
@@ -189,15 +186,11 @@ def _with_port_offset(name: Name, offset: int) -> Name:
     return Name(f"{host}:{int(port) + offset}")
 
 
-def _divide_limits(settings: Settings, groups: int) -> Settings:
-    """Let the groups share the cap, and the default memory for request bodies."""
+def _divide_cap(settings: Settings, groups: int) -> Settings:
+    """Let the groups share the cap."""
     if settings.data_bytes_max:
         settings = replace(settings, data_bytes_max=settings.data_bytes_max // groups)
-    default = Settings().body_bytes_in_flight_max
-    if settings.body_bytes_in_flight_max != default:
-        return settings
-    minimum = max(BODY_BYTES_MIN, settings.body_bytes_max)
-    return replace(settings, body_bytes_in_flight_max=max(default // groups, minimum))
+    return settings
 
 
 def first_view(names: Sequence[Name], slot_range: SlotRange, k: int | None) -> View:

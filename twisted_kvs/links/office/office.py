@@ -41,7 +41,7 @@ from twisted_kvs.core.errors import (
     Overloaded,
     Unauthorized,
 )
-from twisted_kvs.core.keys.link_rules import MESSAGE_BYTES_MAX, Rule
+from twisted_kvs.core.keys.link_rules import Rule
 from twisted_kvs.core.messages.results import Watched
 from twisted_kvs.limits.admission import BoundedCounter
 from twisted_kvs.links.calls import gzip_messages
@@ -81,8 +81,6 @@ RECONNECT_INTERVAL_S, RECONNECTS_AT_ONCE = 0.04, 10
 """After an outage, ``RECONNECTS_AT_ONCE`` shops may start their rules at once, and then
 one shop per ``RECONNECT_INTERVAL_S``.  If all started at once, their calls would time
 out, and they would dial again and again."""
-UPLOAD_BYTES_MAX = 2 * MESSAGE_BYTES_MAX
-"""Limit for the uploads that this node joins in its memory at once."""
 UNANNOUNCED_BYTES_MAX = 8 * 1024
 """
 A longer page of a feed is announced first, so that the shop knows that it is behind.
@@ -114,7 +112,7 @@ class Office:
         self._rule_counts: dict[str, int] = {}
         """How many rules each shop had at its last call."""
         self._upload_bytes = BoundedCounter(
-            UPLOAD_BYTES_MAX, "bytes of uploads at once"
+            store.node.settings.memory.uploads_bytes, "bytes of uploads at once"
         )
         self._long_answers = LongAnswers()
         self._next_reconnect_at = -math.inf

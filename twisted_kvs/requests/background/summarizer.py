@@ -25,7 +25,7 @@ from twisted_kvs.core.crdt.contents import ValueKind, is_paged
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.keys.rows import ROWS, head_of, rows_of
-from twisted_kvs.core.pages.summaries import BYTES_MAX, Summary
+from twisted_kvs.core.pages.summaries import Summary
 from twisted_kvs.core.pages.tree import PageTree
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
@@ -70,6 +70,7 @@ class Summarizer:
         self._summaries = self._replica.antichains.summaries
         self._summaries.when_wanted(self._hurry)
         self._page_size = self._runtime.settings.page_size
+        self._memory = self._runtime.settings.memory
         self._changed: dict[str, None] = {}
         self._search_cursor: str | None = ROWS
         """The row at which the search for collections goes on; None: it has ended."""
@@ -169,7 +170,10 @@ class Summarizer:
             if (pages := self._pages(key)) is None:
                 return True
             is_large = pages.paging.count > self._page_size.large_count
-            has_room = summaries.size_bytes < BYTES_MAX or summaries.find(key)
+            has_room = (
+                summaries.size_bytes < self._memory.summaries_bytes
+                or summaries.find(key)
+            )
             if is_wanted or (is_large and has_room):
                 ranked = not is_wanted and pages.head.kind is ValueKind.ZSET
                 summary = summaries.of(pages, ranked=ranked)

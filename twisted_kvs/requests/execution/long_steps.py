@@ -20,6 +20,9 @@ Locks could deadlock: one step appends to ``a`` and then to ``b``, another to ``
 then to ``a``.  So of two running steps, the younger never waits for the older.  It
 releases its locks and its worker, and begins again when the older has ended.
 
+Memory is shared in the same way.  If a step and the older ones, writing or reading,
+together hold more than the node's budget, the step begins again after one of them.
+
 A worker is a Lua process and, for writes, an actor (a writer id in version vectors) of
 its own.  A node has two workers for writes, and two for reads.  ``LongWrites.execute``
 and ``LocalQueries.query_long`` call ``run`` after a step has raised ``RunLong``.  The
@@ -44,7 +47,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, DeferredSemaphore
 from twisted.logger import Logger
 
-from twisted_kvs.commands.meter import BYTE_US, NOTICE_US
+from twisted_kvs.commands.meter import BYTE_US, NOTICE_US, Meter
 from twisted_kvs.commands.node_state.step_context import Edit, StateReader, StepContext
 from twisted_kvs.commands.steps import run_steps
 from twisted_kvs.core.causality import EMPTY, LONG_STEPS_MAX, join
@@ -118,6 +121,8 @@ class LongSteps:
     Given the start time of some work, returns whether the peers expect that work to
     block this node.  If not, it announces the work to them.
     """
+    all_running: list[LongStep]
+    """The running steps of both instances, the oldest first; they share memory."""
 
     def __post_init__(self) -> None:
         self.running: list[LongStep] = []
@@ -191,7 +196,12 @@ class LongStep(Slices):
         self._steps, self._runtime, self._replica = steps, steps.runtime, steps.replica
         self._request, self._timer = timer.request, timer
         self.worker, self._lua, self._until = worker, lua, until
-        self.snapshot = StepSnapshot(steps.replica, locks=steps.writes)
+        self.snapshot = StepSnapshot(
+            steps.replica,
+            locks=steps.writes,
+            former_bytes_max=steps.runtime.settings.memory.former_bytes,
+        )
+        self._meters: list[Meter] = []
         self.end_waiters: list[Deferred[None]] = []
         self._check: Callable[[], None] = lambda: None
         self.seen = EMPTY
@@ -210,6 +220,7 @@ class LongStep(Slices):
         """
         running, snapshots = self._steps.running, self._replica.antichains.snapshots
         running.append(self)
+        self._steps.all_running.append(self)
         snapshots.append(self.snapshot)
         self._lua.lend(self.pause)
         pause_s = 0.0
@@ -224,13 +235,12 @@ class LongStep(Slices):
                 with suppress(MustRestart):
                     if not self.snapshot.is_void:
                         return await attempt(self)
-                self._has_begun, pause_s = False, WAIT_S
+                self._has_begun, pause_s, self._meters = False, WAIT_S, []
         finally:
             running.remove(self)
+            self._steps.all_running.remove(self)
             snapshots.remove(self.snapshot)
             self._lua.take_back()
-            if self._is_large:
-                self._lua.close()  # End the Lua process, to free its memory.
             for waiter in self.end_waiters:
                 waiter.callback(None)
 
@@ -249,6 +259,7 @@ class LongStep(Slices):
             raise Interrupted(Overloaded("the sender no longer waits for this command"))
         if self.worked_s > LARGE_AFTER_S:
             self._yield_or_log()
+        self._share_memory()
         if self._has_begun:
             self._check()
             if snapshot.is_void:
@@ -257,6 +268,26 @@ class LongStep(Slices):
             return False
         snapshot.resume()
         return True
+
+    def adopt(self, meter: Meter) -> None:
+        meter.make_long(self.pause)
+        self._meters.append(meter)
+
+    @property
+    def used_bytes(self) -> int:
+        """The step's estimated memory.  A script counts with all that it may take."""
+        in_meters = sum([meter.used_bytes for meter in self._meters])
+        return in_meters + self.snapshot.former_bytes + self._lua.reserved_bytes
+
+    def _share_memory(self) -> None:
+        """Yield to the largest older step, if this one does not fit beside them."""
+        steps = self._steps.all_running
+        if steps[0] is self:
+            return  # Its own limits bound it, so one step always makes progress.
+        older = steps[: steps.index(self)]
+        used_bytes = self.used_bytes + sum([step.used_bytes for step in older])
+        if used_bytes > self._runtime.settings.memory.long_steps_bytes:
+            raise _YieldsToOlder(max(older, key=lambda step: step.used_bytes))
 
     def _yield_or_log(self) -> None:
         if self._steps.workers.waiting:

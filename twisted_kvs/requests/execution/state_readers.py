@@ -37,14 +37,16 @@ def node_parts(
     linked_keys: LinkedKeys,
 ) -> NodeParts:
     """Return the parts of a node that both reading and writing steps use."""
+    memory = runtime.settings.memory
     return NodeParts(
         rng=runtime.rng,
         wall_us=runtime.wall_us,
         lua=lua,
-        variables=no_variables(),
+        variables=no_variables(memory),
         summaries=replica.antichains.summaries,
-        open_values=OpenValues() if has_shortcuts else None,
+        open_values=OpenValues(memory) if has_shortcuts else None,
         page_size=runtime.settings.page_size,
+        memory=memory,
         holds=may_use,
         is_stable=replica.is_stable,
         may_lack=partial(_may_lack, replica),

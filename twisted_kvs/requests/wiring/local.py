@@ -11,7 +11,7 @@ from twisted_kvs.requests.door import Door
 from twisted_kvs.requests.early_answers.at_primary import EarlyAnswers
 from twisted_kvs.requests.early_answers.shortcuts import EarlyShortcuts
 from twisted_kvs.requests.early_answers.unsettled import UnsettledWrites
-from twisted_kvs.requests.execution.long_steps import LongSteps
+from twisted_kvs.requests.execution.long_steps import LongStep, LongSteps
 from twisted_kvs.requests.execution.slow_scripts import SlowScripts
 from twisted_kvs.requests.execution.state_readers import node_parts
 from twisted_kvs.requests.freshness.catch_up_check import CatchUpCheck
@@ -39,7 +39,11 @@ class LocalParts(Parts):
         counts = StoredCounts(replica, committer, cluster.storage, runtime.wall_us)
         self.catch_up_check = CatchUpCheck(runtime, replication.standing)
         self.site_rules = SiteRules(
-            runtime.key_rules, members, replica, replication.standing
+            runtime.key_rules,
+            members,
+            replica,
+            replication.standing,
+            runtime.settings.memory,
         )
         self.early_answers = EarlyAnswers(
             runtime,
@@ -56,6 +60,7 @@ class LocalParts(Parts):
             runtime, replica, self.early_answers, self.unsettled
         )
         self.slow_scripts = SlowScripts(runtime)
+        all_running: list[LongStep] = []
         self.long_steps = LongSteps(
             runtime,
             replica,
@@ -64,6 +69,7 @@ class LocalParts(Parts):
             catch_up_check=self.catch_up_check,
             in_flight=routing.in_flight,
             may_block=routing.keepalive.may_block,
+            all_running=all_running,
         )
         self.door = door = Door(
             runtime,
@@ -105,6 +111,7 @@ class LocalParts(Parts):
                 catch_up_check=self.catch_up_check,
                 in_flight=routing.in_flight,
                 may_block=routing.keepalive.may_block,
+                all_running=all_running,
             ),
             slow_scripts=self.slow_scripts,
         )

@@ -274,7 +274,7 @@ LIMITS = (
     ),
     _limit(
         "connections_max",
-        "client connections at once; if not set, lowered to fit ulimit -n",
+        "client connections at once; if not set, lowered to fit memory and ulimit -n",
         16,
         1_000_000,
     ),
@@ -282,7 +282,7 @@ LIMITS = (
     _limit(
         "body_bytes_in_flight_max",
         "bytes of request bodies held at once; clients and peers are counted "
-        "separately",
+        "separately; if not set, lowered to fit memory",
         32 * MIB,
         2**40,
     ),

@@ -51,9 +51,6 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.unread import is_unread
 from twisted_kvs.core.versions import Antichain
 
-FORMER_BYTES_MAX = 256 * 2**20
-"""Limit for the former siblings that a snapshot keeps; above it, the snapshot is
-invalid (``is_void``)."""
 LOADED_BYTES_MAX = 64 * 2**20
 """
 Limit for the former values that a snapshot must load from the store, because a
@@ -65,8 +62,13 @@ burst of writes has replaced them unread.  To load so much blocks the node for a
 class StepSnapshot:
     """One long step's snapshot of the keys, and its locks."""
 
-    def __init__(self, replica: Replica, *, locks: bool) -> None:
+    def __init__(self, replica: Replica, *, locks: bool, former_bytes_max: int) -> None:
+        """
+        :param former_bytes_max: limit for the former siblings that the snapshot keeps;
+            above it, the snapshot is invalid (``is_void``).
+        """
         self._replica, self.locks = replica, locks
+        self._former_bytes_max = former_bytes_max
         self._present: PendingSiblings = replica.antichains
         self.rows = RowIndex(self._row_names)
         self._locked: dict[str, bool] = {}
@@ -113,7 +115,7 @@ class StepSnapshot:
     def _advance(self) -> None:
         self.frontier, self.had_all = self._replica.applied, self._replica.has_all()
         self._former.clear()
-        self._former_bytes = self._loaded_bytes = 0
+        self.former_bytes = self._loaded_bytes = 0
         self._written_by_steps.clear()
 
     # Reads.
@@ -214,8 +216,8 @@ class StepSnapshot:
 
     def _keep_former(self, key: str, before: Antichain) -> None:
         if not self.is_void and key not in self._former:
-            self._former_bytes += size_of(key, before)
-            self.is_void = self._former_bytes > FORMER_BYTES_MAX
+            self.former_bytes += size_of(key, before)
+            self.is_void = self.former_bytes > self._former_bytes_max
             if any(map(is_unread, before)):
                 # Load the values now: the store erases them after the commit.
                 self._loaded_bytes += size_of(key, before)

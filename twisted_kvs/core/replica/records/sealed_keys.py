@@ -50,6 +50,7 @@ from twisted_kvs.core.causality import (
 from twisted_kvs.core.formats.base64url import from_base64url, to_base64url
 from twisted_kvs.core.gc.retired_actors import Retired
 from twisted_kvs.core.lru_cache import LruCache
+from twisted_kvs.core.memory_limits import MemoryLimits
 from twisted_kvs.core.versions import Antichain, Version, competing
 
 BYTES_MAX = 16 * 2**20
@@ -70,6 +71,7 @@ class SealedKeys:
         durable: Callable[[], VersionVector],
         shared: Callable[[], str],
         retired: Callable[[], Retired],
+        memory: MemoryLimits,
     ) -> None:
         """
         :param stored: the version vector with which the process starts.
@@ -78,6 +80,7 @@ class SealedKeys:
             marker keeps a checkpoint short.
         """
         self._durable, self._shared, self._retired = durable, shared, retired
+        self._memory = memory
         self.clear()
         self.lose(stored)
 
@@ -91,7 +94,8 @@ class SealedKeys:
         self._old_upto: dict[Actor, int] = {}
         self._horizon: VersionVector = EMPTY
         self._missed: LruCache[Dot, frozenset[Dot]] = LruCache(
-            _MISSED_BYTES_MAX, size=lambda _, dots: _ENTRY_BYTES + 100 * len(dots)
+            self._memory.cache(_MISSED_BYTES_MAX),
+            size=lambda _, dots: _ENTRY_BYTES + 100 * len(dots),
         )
         """For the tombstone of a delete that has found no value: the writes that it
         stands for."""
@@ -106,7 +110,7 @@ class SealedKeys:
             if counter > self._young_upto.get(actor, 0):
                 self._young_upto[actor] = counter
         self._young_bytes += _ENTRY_BYTES + len(key)
-        if 2 * self._young_bytes > BYTES_MAX:
+        if 2 * self._young_bytes > self._memory.cache(BYTES_MAX):
             self.lose(self._old_upto)
             self._old, self._old_upto = self._young, self._young_upto
             self._young, self._young_upto, self._young_bytes = {}, {}, 0
