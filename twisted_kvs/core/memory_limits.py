@@ -58,6 +58,8 @@ class MemoryLimits:
     answers_bytes: int
     """The unread answers of all clients.  Up to 64 KiB per connection, which Twisted
     buffers without pausing its producer, are not counted."""
+    replies_bytes: int
+    """The same with the long replies that are still on their way to a connection."""
     shop_answers_bytes: int
     """The unread answers of all shops."""
     uploads_bytes: int
@@ -115,6 +117,7 @@ class MemoryLimits:
             command_bytes=scaled(32, 64, 64) * MIB,
             headers_bytes=scaled(4, 32, 32) * MIB,
             answers_bytes=scaled(33, 64, 64) * MIB,
+            replies_bytes=scaled(20, 128, 1024) * MIB,
             shop_answers_bytes=scaled(34, 96, 128) * MIB,
             uploads_bytes=scaled(32, 64, 64) * MIB,
             reply_bytes=scaled(17, 64, 128) * MIB,
@@ -136,7 +139,7 @@ class MemoryLimits:
         # The largest value can be written, read and replicated.
         for limit in (
             *(self.command_bytes, self.step_bytes, self.commit_bytes),
-            *(self.reply_bytes, self.former_bytes),
+            *(self.reply_bytes, self.replies_bytes, self.former_bytes),
             *(self.push_queue_bytes, self.preloaded_bytes),
         ):
             assert limit > STORED_BYTES_MAX

@@ -22,6 +22,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from twisted_kvs.core.errors import KVSError, Overloaded
+from twisted_kvs.core.reply_room import ReplyRoom
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.metrics import Metric, RequestMetrics, gauge, metrics_of
 from twisted_kvs.runtime.freezes import Freezes
@@ -169,15 +170,24 @@ class PortState:
     """
 
     def __init__(
-        self, settings: Settings, clock: IReactorTime, freezes: Freezes | None = None
+        self,
+        settings: Settings,
+        clock: IReactorTime,
+        freezes: Freezes | None = None,
+        reply_room: ReplyRoom | None = None,
     ) -> None:
-        """:param freezes: those of the node, if it has peers that could show any."""
+        """
+        :param freezes: those of the node, if it has peers that could show any.
+        :param reply_room: that of the node; None for a port without a node.
+        """
         self.settings, self.freezes = settings, freezes or Freezes(clock.seconds)
         self.turn, memory = LoadShedder(clock), settings.memory
         self.header_bytes = BoundedCounter(
             memory.headers_bytes, "bytes for incomplete request headers"
         )
         self.answers = BoundedCounter(memory.answers_bytes, "bytes for unread answers")
+        self.reply_room = reply_room or ReplyRoom(memory)
+        self.reply_room.count_unread(lambda: self.answers.used)
         bytes_max = settings.body_bytes_in_flight_max
         self.clients = RequestBudget(settings.requests_in_flight_max, bytes_max)
         self.peers = RequestBudget(PEER_REQUESTS_MAX, bytes_max)

@@ -100,6 +100,12 @@ class Outbox:
         self.full = False
         self.release_unread()
 
+    def connection_lost(self) -> None:
+        """Free the unread answers, and stop counting them."""
+        self._waiting = []
+        self.socket.drop_buffer()
+        self.release_unread()
+
     def pause(self) -> None:
         self.is_paused = True
 

@@ -17,6 +17,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.keys.rules import KeyRules
+from twisted_kvs.core.reply_room import ReplyRoom
 from twisted_kvs.core.settings import Settings
 
 from .clock import Stalls
@@ -81,6 +82,7 @@ class Runtime:
     stalls: Stalls = field(init=False)
     freezes: Freezes = field(init=False)
     key_rules: KeyRules = field(init=False)
+    reply_room: ReplyRoom = field(init=False)
 
     def __post_init__(self) -> None:
         """
@@ -97,6 +99,7 @@ class Runtime:
             settings.patterns, site=settings.site, redis_local=settings.redis_local
         )
         object.__setattr__(self, "key_rules", rules)
+        object.__setattr__(self, "reply_room", ReplyRoom(settings.memory))
 
     async def in_slices(self, work: Callable[[Callable[[float], None]], _T]) -> _T:
         """Return the result of a function that calls its ``Slices.pause`` often."""

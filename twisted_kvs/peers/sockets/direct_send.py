@@ -69,6 +69,16 @@ class EagerSender:
             data = data[sent:]
         self._transport.write(data)
 
+    def drop_buffer(self) -> None:
+        """
+        Free what a lost connection has not sent.  Twisted keeps it with the transport,
+        which waits for the garbage collector, because a connection is full of cycles.
+        """
+        transport: Any = self._transport
+        if self._socket is not None:
+            transport.dataBuffer, transport.offset = b"", 0
+            transport._tempDataBuffer, transport._tempDataLen = [], 0  # noqa: SLF001  # Twisted has no public way
+
     def keep_alive(self) -> None:
         """Enable TCP keepalive, which closes the connection to a dead peer."""
         if self._socket is not None and ITCPTransport.providedBy(self._transport):

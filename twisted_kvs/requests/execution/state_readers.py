@@ -47,6 +47,7 @@ def node_parts(
         open_values=OpenValues(memory) if has_shortcuts else None,
         page_size=runtime.settings.page_size,
         memory=memory,
+        reply_room=runtime.reply_room,
         holds=may_use,
         is_stable=replica.is_stable,
         may_lack=partial(_may_lack, replica),

@@ -22,6 +22,7 @@ from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.messages.forwards import DirectAnswer
 from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.core.messages.results import Replied, WriteOutcome
+from twisted_kvs.core.reply_room import LONG_REPLY_BYTES
 from twisted_kvs.requests.budget import Budget
 from twisted_kvs.requests.door import Door
 from twisted_kvs.requests.in_flight import InFlight
@@ -44,8 +45,6 @@ from .shared_requests import (
     postpone_always,
 )
 
-LONG_REPLY_BYTES = 128 * 1024
-"""Longer replies are decoded in a turn that has time for them."""
 _READS = StepKind.READS  # Attributes of an enum are slow before Python 3.12.
 
 
@@ -164,10 +163,15 @@ class SessionSteps:
         return list(map(unpack_reply, result.replies))
 
     async def _unpack_long(self, replies: list[bytes]) -> list[Reply]:
-        await self._runtime.turn.wait_for_time()
-        return await self._runtime.in_slices(
-            lambda pause: [unpack_in_slices(one, pause) for one in replies]
-        )
+        room, size = self._runtime.reply_room, sum(map(len, replies))
+        room.hold(size)
+        try:
+            await self._runtime.turn.wait_for_time()
+            return await self._runtime.in_slices(
+                lambda pause: [unpack_in_slices(one, pause) for one in replies]
+            )
+        finally:
+            room.release(size)
 
 
 def _is_simple(plan: StepPlan) -> bool:

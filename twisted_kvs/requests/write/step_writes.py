@@ -8,12 +8,15 @@ Rules: R44, blocked clients; R48, ordered keys and ids; R49, late elements; R57,
 
 from __future__ import annotations
 
+from typing import TypeVar
+
 from attrs import define
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from twisted_kvs.commands.node_state.step_context import StepContext
 from twisted_kvs.commands.steps import run_steps
+from twisted_kvs.core.reply_room import LONG_REPLY_BYTES
 from twisted_kvs.requests.accepted import Accepted
 from twisted_kvs.requests.execution.long_steps import LongSteps
 from twisted_kvs.requests.freshness.catch_up_check import CatchUpCheck
@@ -24,6 +27,8 @@ from .batch import OpenBatch, values_of
 from .batcher import Batcher
 from .link_writes import LinkWrites
 from .step_contexts import StepContexts
+
+_T = TypeVar("_T")
 
 
 @define(eq=False, repr=False, slots=False)
@@ -54,6 +59,9 @@ class StepWrites:
                 context.list_reads.undo()
             pop_server.take_served(accepted.request)(Failure())
             raise
+        if (size := sum(map(len, accepted.replies))) > LONG_REPLY_BYTES:
+            self._runtime.reply_room.hold(size)
+            accepted.result.addBoth(self._release, size)
         if pop_server.room.served:
             # Send the outcomes of the blocked clients when this request has its result.
             site = accepted.request.options.placement.site
@@ -62,6 +70,10 @@ class StepWrites:
             accepted.result.addBoth(pop_server.take_served(accepted.request))
             accepted.result.chainDeferred(result)
         return has_writes
+
+    def _release(self, result: _T, size: int) -> _T:
+        self._runtime.reply_room.release(size)
+        return result
 
     def _run(self, accepted: Accepted, batch: OpenBatch, context: StepContext) -> bool:
         request = accepted.request

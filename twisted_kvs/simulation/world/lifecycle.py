@@ -26,7 +26,12 @@ class SimulatedPorts(Service):
     def __init__(self, node: Node, network: Network, *, beside: bool) -> None:
         """:param beside: whether another process answers under the same name."""
         self.node, self._network, self._beside = node, network, beside
-        self.state = PortState(node.settings, node.runtime.clock, node.runtime.freezes)
+        self.state = PortState(
+            node.settings,
+            node.runtime.clock,
+            node.runtime.freezes,
+            node.runtime.reply_room,
+        )
 
     @cached_property
     def redis(self) -> RedisPort:
