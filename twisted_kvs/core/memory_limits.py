@@ -168,5 +168,7 @@ class MemoryLimits:
         return -(-full_size * self.cache_percent // 100)
 
 
+LEAST, MEDIUM = MemoryLimits.of(LEAST_BYTES), MemoryLimits.of(MEDIUM_BYTES)
+"""The columns of the table in ``docs/reference/limits.md``, with ``PLENTY``."""
 PLENTY = MemoryLimits.of(PLENTY_BYTES)
 """The highest limits.  Simulated nodes have them, whatever the real machine has."""

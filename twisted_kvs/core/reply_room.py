@@ -9,9 +9,9 @@ answers comes too late: a command that has written can no longer be refused.
 So a long reply counts wherever it waits, and a step is refused when it has its reply,
 but has not written yet.  Short replies always pass.
 
-``commands/steps.py`` and ``requests/from_peers/forwarded.py`` call ``check``.  The
-ports ask ``is_overrun`` for replies that another node has made.  ``test_slow_readers``
-in ``tests/process/worst/test_small_memory.py`` plays the case.
+``commands/steps.py``, the ``Meter`` and ``requests/from_peers/forwarded.py`` call
+``check``.  The ports ask ``is_overrun`` for replies that another node has made.
+``test_slow_readers`` in ``tests/process/worst/test_small_memory.py`` plays the case.
 """
 
 from __future__ import annotations
