@@ -89,9 +89,6 @@ env:
   # A pod that is told to stop is not ready, but answers for so long.  In this time all machines
   # learn to send clients elsewhere.
   KVS_DRAIN_S: 10
-  # With these limits a node needs at most 0.9 GiB for each group.
-  KVS_BODY_BYTES_IN_FLIGHT_MAX: 67108864
-  KVS_CONNECTIONS_MAX: 2000
   # For a cache, at most a third of the volume: docs/operations/eviction.md.
   # KVS_DATA_BYTES_MAX: 512mb
   # KVS_EVICTION_POLICY: allkeys-lru
@@ -99,7 +96,8 @@ env:
   # networkPolicy, site.peers must name head office, and there the shops; that opens only port 8080.
   # KVS_LINK: /run/kvs/link
 
-# For each group: the chart multiplies cpu and memory by "groups".
+# For each group: the chart multiplies cpu and memory by "groups".  A node fits its limits to
+# limits.memory, which must be at least 256Mi: docs/operations/deployment.md#memory.
 resources:
   requests:
     cpu: 100m

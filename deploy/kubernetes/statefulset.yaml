@@ -98,10 +98,6 @@ spec:
               value: "$(POD_NAME).kvs.$(POD_NAMESPACE).svc:8080"
             - name: KVS_CA
               value: "/run/tls/ca.crt"
-            - name: KVS_BODY_BYTES_IN_FLIGHT_MAX
-              value: "67108864"
-            - name: KVS_CONNECTIONS_MAX
-              value: "2000"
             - name: KVS_DRAIN_S
               value: "10"
           startupProbe:
