@@ -76,6 +76,7 @@ class FittingTests(SynchronousTestCase):
             256, KVS_BODY_BYTES_IN_FLIGHT_MAX="256mb", KVS_CONNECTIONS_MAX="8192"
         )
         self.assertEqual(settings.body_bytes_in_flight_max, 256 * MIB)
+        self.assertIsNone(settings.several_bodies_bytes_max)
         self.assertEqual(settings.connections_max, 8192)
 
     def test_largest_body_always_fits(self) -> None:

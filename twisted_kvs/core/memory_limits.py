@@ -51,6 +51,9 @@ class MemoryLimits:
     """Open connections of clients; each has up to 80 KiB that no other limit counts."""
     bodies_bytes: int
     """Request bodies and Redis commands; clients, peers and shops count separately."""
+    several_bodies_bytes: int
+    """The same if more than one is large.  A node that forwards and replicates a value
+    has about four copies of it, so a small node takes the largest bodies one by one."""
     command_bytes: int
     """One Redis command with any number of keys, such as MSET."""
     headers_bytes: int
@@ -114,6 +117,7 @@ class MemoryLimits:
             process_bytes=process_bytes,
             connections=scaled(1024, 4096, 8192),
             bodies_bytes=scaled(34, 96, 256) * MIB,
+            several_bodies_bytes=scaled(17, 96, 256) * MIB,
             command_bytes=scaled(32, 64, 64) * MIB,
             headers_bytes=scaled(4, 32, 32) * MIB,
             answers_bytes=scaled(33, 64, 64) * MIB,

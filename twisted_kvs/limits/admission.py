@@ -23,7 +23,7 @@ from twisted.logger import Logger
 
 from twisted_kvs.core.errors import KVSError, Overloaded
 from twisted_kvs.core.reply_room import ReplyRoom
-from twisted_kvs.core.settings import Settings
+from twisted_kvs.core.settings import MIB, Settings
 from twisted_kvs.metrics import Metric, RequestMetrics, gauge, metrics_of
 from twisted_kvs.runtime.freezes import Freezes
 
@@ -33,6 +33,8 @@ from .refused_writes import RefusedWrites
 
 PEER_REQUESTS_MAX = 1024
 """Limit for peers' requests in flight; fixed, and far above any need."""
+SMALL_BODY_BYTES = 64 * 1024
+"""A body up to this size, such as most gossip, passes while large ones are refused."""
 LOADS_MAX = 16
 """Limit for concurrent bulk loads, whose bodies are read while they arrive.  Each takes
 a few MiB, and more of them at once would not be faster."""
@@ -80,6 +82,26 @@ class BoundedCounter:
     def give_back(self, amount: int) -> None:
         self.used -= amount
         assert self.used >= 0
+
+
+class BodyCounter(BoundedCounter):
+    """Counts request bodies; several large ones may have a lower limit than one."""
+
+    def __init__(self, bytes_max: int, several_bytes_max: int | None) -> None:
+        super().__init__(bytes_max, "bytes for request bodies")
+        self._several_bytes_max = several_bytes_max
+
+    def check(self, amount: int, *, own: int = 0) -> None:
+        """:param own: the bytes of the same body that are counted already."""
+        super().check(amount)
+        limit = self._several_bytes_max
+        if limit is None or self.used + amount <= limit:
+            return
+        if own + amount > SMALL_BODY_BYTES and self.used - own > MIB:
+            raise Overloaded(
+                f"overloaded: the limit of {limit} bytes for several large request "
+                "bodies is reached, since this node has little memory"
+            )
 
 
 class LoadShedder:
@@ -133,11 +155,16 @@ class RequestBudget:
     """Limits for the requests in flight, of clients, of peers or of shops."""
 
     def __init__(
-        self, requests_max: int, body_bytes_max: int, unit: str = "requests at once"
+        self,
+        requests_max: int,
+        body_bytes_max: int,
+        unit: str = "requests at once",
+        *,
+        several_bytes_max: int | None = None,
     ) -> None:
         self.requests = BoundedCounter(requests_max, unit)
         """The requests in flight, each from the end of its headers to its answer."""
-        self.body_bytes = BoundedCounter(body_bytes_max, "bytes for request bodies")
+        self.body_bytes = BodyCounter(body_bytes_max, several_bytes_max)
         """The bytes of request bodies in flight: received, or announced by
         ``Content-Length``."""
 
@@ -189,8 +216,13 @@ class PortState:
         self.reply_room = reply_room or ReplyRoom(memory)
         self.reply_room.count_unread(lambda: self.answers.used)
         bytes_max = settings.body_bytes_in_flight_max
-        self.clients = RequestBudget(settings.requests_in_flight_max, bytes_max)
-        self.peers = RequestBudget(PEER_REQUESTS_MAX, bytes_max)
+        several = settings.several_bodies_bytes_max
+        self.clients = RequestBudget(
+            settings.requests_in_flight_max, bytes_max, several_bytes_max=several
+        )
+        self.peers = RequestBudget(
+            PEER_REQUESTS_MAX, bytes_max, several_bytes_max=several
+        )
         # A shop's slow upload holds a connection, but costs the node little time.
         self.shops = RequestBudget(
             settings.connections_max // 2, bytes_max, "requests of shops in progress"

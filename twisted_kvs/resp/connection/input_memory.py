@@ -56,7 +56,8 @@ class InputMemory:
         body_bytes = self._state.clients.body_bytes
         length = length if length > UNCOUNTED_BYTES else 0
         if length > self.reserved:
-            body_bytes.take(length - self.reserved)
+            body_bytes.check(length - self.reserved, own=self.reserved)
+            body_bytes.used += length - self.reserved
         else:
             body_bytes.give_back(self.reserved - length)
         self.reserved = length
