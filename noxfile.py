@@ -550,7 +550,7 @@ def absence(session: nox.Session) -> None:
 def overload(session: nox.Session) -> None:
     """Overload nodes, fill and fail their disks; needs root and a quiet machine."""
     modules = (
-        *("test_overload", "test_big_deletes"),
+        *("test_overload", "test_big_deletes", "test_small_memory"),
         *("test_full_disk", "test_file_systems", "test_failed_write"),
     )
     paths = [f"tests.process.worst.{module}" for module in modules]
