@@ -8,12 +8,16 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from tests.eviction.capped import CappedCase
+from twisted_kvs.commands import steps
+from twisted_kvs.commands.meter import BYTE_US
+from twisted_kvs.commands.node_state import open_values
 from twisted_kvs.core import unread, versions
 from twisted_kvs.core.queries import listing
 from twisted_kvs.core.replica import long_values
 from twisted_kvs.core.versions import Outline, Version
 from twisted_kvs.node import Node
 from twisted_kvs.operators import conflicts
+from twisted_kvs.requests.write import long_batches, long_writes
 from twisted_kvs.runtime import slices
 from twisted_kvs.simulation.world.disk import SimulatedDisk
 from twisted_kvs.simulation.world.redis_client import (
@@ -26,8 +30,8 @@ VALUE = "v\n" * (SIZE // 2)
 """A text with escapes, whose stored length does not tell its own."""
 STORED = 3 * SIZE // 2 + 300
 """A bound for the stored bytes of one value."""
-KEYS = 24
-FEW = 9 * STORED
+KEYS = 16
+FEW = 7 * STORED
 """What a replica may load in one turn, or hold at once.  It has ``KEYS`` values."""
 Words = tuple[str | int, ...]
 WRITES: dict[str, Callable[[str, int], Words]] = {
@@ -86,6 +90,10 @@ class LoadsCase(CappedCase):
         self.patch(unread, "LOADED_BYTES_MAX", 2 * SIZE)
         self.patch(listing, "READ_BYTES_MAX", SIZE)
         self.patch(long_values, "CACHE_BYTES_MAX", 1)
+        self.patch(open_values, "BYTES_MAX", 1)
+        self.patch(steps, "REQUEST_US", BYTE_US * SIZE)
+        for module in long_writes, long_batches:
+            self.patch(module, "LARGE_BYTES", SIZE)
         self.patch(versions, "_MERGED_BYTES_MAX", SIZE)
         # Virtual time does not pass during work, so let each slice end at once.
         self.patch(conflicts, "UNITS_MAX", 2)
@@ -114,18 +122,18 @@ class LoadsCase(CappedCase):
     def store(self, kind: str, keys: list[str], *, siblings: bool = False) -> None:
         """Give each key a long value, and let the replicas come to rest."""
         self.run_each(self.line, [WRITES[kind](key, 0) for key in keys])
-        self.cluster.advance(5)
         if siblings:
+            self.cluster.advance(1)
             self.cut_off(1)
             self.cluster.advance(5)
             for side in range(2):
                 writes = [CONCURRENT[kind](key, side) for key in keys]
                 self.run_each(self.connect(side), writes)
             self.cluster.network.heal()
-            self.cluster.advance(20)
+            self.cluster.advance(10)
             self.assertEqual(len(self.node(0).replica.antichains.durable(keys[-1])), 2)
             self.line = self.connect(0)
-        self.cluster.advance(15)
+        self.cluster.advance(6)
         self.reset()
 
     def reset(self) -> None:

@@ -70,7 +70,7 @@ class CommandTests(LoadsCase):
         for loads in self.loads:
             self.assertLessEqual(loads.in_one_turn, FEW, name)
             self.assertLessEqual(loads.total, 8 * KEYS * STORED, name)
-            if not (kind == "string" and name in HOLD_STRINGS | RENEW):
+            if not (kind == "string" and name in HOLD_STRINGS):
                 self.assertLessEqual(loads.kept, FEW, name)
 
     def test_strings(self) -> None:
@@ -108,7 +108,7 @@ class WriterTests(LoadsCase):
         if self.kind == "string" and is_blind:
             self.cluster.advance(0.3)
             self.assertEqual(self.loads[0].total, 0)
-        self.cluster.advance(20)
+        self.cluster.advance(10)
         self.assert_bounded()
         self.assertTrue(self.cluster.converged())
         self.assertEqual(self.connect(0).ask("EXISTS", *self.keys, limit_s=9), left)
@@ -195,21 +195,26 @@ class WriterTests(LoadsCase):
         self.assertEqual(self.loads[1].total, 0)
 
 
+@slow
 class SiblingStringTests(WriterTests):
     siblings = True
 
 
+@slow
 class HashTests(WriterTests):
     kind = "hash"
 
 
+@slow
 class SiblingHashTests(WriterTests):
     kind, siblings = "hash", True
 
 
+@slow
 class ListTests(WriterTests):
     kind = "list"
 
 
+@slow
 class SiblingListTests(WriterTests):
     kind, siblings = "list", True

@@ -22,8 +22,8 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from twisted_kvs.core.errors import KVSError, Overloaded
+from twisted_kvs.core.reply_room import ReplyRoom
 from twisted_kvs.core.settings import MIB, Settings
-from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.metrics import Metric, RequestMetrics, gauge, metrics_of
 from twisted_kvs.runtime.freezes import Freezes
 
@@ -33,11 +33,8 @@ from .refused_writes import RefusedWrites
 
 PEER_REQUESTS_MAX = 1024
 """Limit for peers' requests in flight; fixed, and far above any need."""
-HEAD_BYTES_MAX = 32 * MIB
-"""Limit for the incomplete headers of all requests together."""
-ANSWER_BYTES_MAX = 64 * MIB
-"""Limit for the unread answers of all clients together.  Up to 64 KiB per connection,
-which Twisted buffers without pausing its producer, are not counted."""
+SMALL_BODY_BYTES = 64 * 1024
+"""A body up to this size, such as most gossip, passes while large ones are refused."""
 LOADS_MAX = 16
 """Limit for concurrent bulk loads, whose bodies are read while they arrive.  Each takes
 a few MiB, and more of them at once would not be faster."""
@@ -50,7 +47,6 @@ TURN_S = 0.2
 A request may wait for one turn, for the rest of the next, and for the disk.  With 0.5 s
 for the disk, its answer takes less than the promised second."""
 STRANGERS_LOG_S = 60.0
-assert 2 * VALUE_BYTES_MAX < ANSWER_BYTES_MAX
 
 _log = Logger()
 
@@ -68,6 +64,10 @@ class BoundedCounter:
     not fail.
     """
 
+    @property
+    def is_half_used(self) -> bool:
+        return self.used > self._limit // 2
+
     def check(self, amount: int) -> None:
         """Raise ``Overloaded`` if ``amount`` would exceed the limit."""
         if self.used + amount > self._limit:
@@ -82,6 +82,26 @@ class BoundedCounter:
     def give_back(self, amount: int) -> None:
         self.used -= amount
         assert self.used >= 0
+
+
+class BodyCounter(BoundedCounter):
+    """Counts request bodies; several large ones may have a lower limit than one."""
+
+    def __init__(self, bytes_max: int, several_bytes_max: int | None) -> None:
+        super().__init__(bytes_max, "bytes for request bodies")
+        self._several_bytes_max = several_bytes_max
+
+    def check(self, amount: int, *, own: int = 0) -> None:
+        """:param own: the bytes of the same body that are counted already."""
+        super().check(amount)
+        limit = self._several_bytes_max
+        if limit is None or self.used + amount <= limit:
+            return
+        if own + amount > SMALL_BODY_BYTES and self.used - own > MIB:
+            raise Overloaded(
+                f"overloaded: the limit of {limit} bytes for several large request "
+                "bodies is reached, since this node has little memory"
+            )
 
 
 class LoadShedder:
@@ -135,11 +155,16 @@ class RequestBudget:
     """Limits for the requests in flight, of clients, of peers or of shops."""
 
     def __init__(
-        self, requests_max: int, body_bytes_max: int, unit: str = "requests at once"
+        self,
+        requests_max: int,
+        body_bytes_max: int,
+        unit: str = "requests at once",
+        *,
+        several_bytes_max: int | None = None,
     ) -> None:
         self.requests = BoundedCounter(requests_max, unit)
         """The requests in flight, each from the end of its headers to its answer."""
-        self.body_bytes = BoundedCounter(body_bytes_max, "bytes for request bodies")
+        self.body_bytes = BodyCounter(body_bytes_max, several_bytes_max)
         """The bytes of request bodies in flight: received, or announced by
         ``Content-Length``."""
 
@@ -172,18 +197,32 @@ class PortState:
     """
 
     def __init__(
-        self, settings: Settings, clock: IReactorTime, freezes: Freezes | None = None
+        self,
+        settings: Settings,
+        clock: IReactorTime,
+        freezes: Freezes | None = None,
+        reply_room: ReplyRoom | None = None,
     ) -> None:
-        """:param freezes: those of the node, if it has peers that could show any."""
+        """
+        :param freezes: those of the node, if it has peers that could show any.
+        :param reply_room: that of the node; None for a port without a node.
+        """
         self.settings, self.freezes = settings, freezes or Freezes(clock.seconds)
-        self.turn = LoadShedder(clock)
+        self.turn, memory = LoadShedder(clock), settings.memory
         self.header_bytes = BoundedCounter(
-            HEAD_BYTES_MAX, "bytes for incomplete request headers"
+            memory.headers_bytes, "bytes for incomplete request headers"
         )
-        self.answers = BoundedCounter(ANSWER_BYTES_MAX, "bytes for unread answers")
+        self.answers = BoundedCounter(memory.answers_bytes, "bytes for unread answers")
+        self.reply_room = reply_room or ReplyRoom(memory)
+        self.reply_room.count_unread(lambda: self.answers.used)
         bytes_max = settings.body_bytes_in_flight_max
-        self.clients = RequestBudget(settings.requests_in_flight_max, bytes_max)
-        self.peers = RequestBudget(PEER_REQUESTS_MAX, bytes_max)
+        several = settings.several_bodies_bytes_max
+        self.clients = RequestBudget(
+            settings.requests_in_flight_max, bytes_max, several_bytes_max=several
+        )
+        self.peers = RequestBudget(
+            PEER_REQUESTS_MAX, bytes_max, several_bytes_max=several
+        )
         # A shop's slow upload holds a connection, but costs the node little time.
         self.shops = RequestBudget(
             settings.connections_max // 2, bytes_max, "requests of shops in progress"
@@ -252,6 +291,11 @@ class PortState:
                 "peers": self.peers.requests.used,
             },
             "asker",
+        )
+        yield gauge(
+            "kvs_memory_limit_bytes",
+            "The memory that this process has, from which its limits follow.",
+            self.settings.memory.process_bytes,
         )
         yield gauge(
             "kvs_connections",

@@ -51,11 +51,10 @@ _SiblingsId: TypeAlias = tuple[tuple[Dot, bool], ...]
 class LongValues:
     """Loads the values of outlines, and caches those that were used lately."""
 
-    def __init__(self, reader: VersionReader, *, cache_bytes: int = 0) -> None:
-        """:param cache_bytes: 0 stands for ``CACHE_BYTES_MAX``."""
+    def __init__(self, reader: VersionReader, cache_bytes: int) -> None:
         self._reader = reader
         self._cache = LruCache[Dot, Version](
-            cache_bytes or CACHE_BYTES_MAX, size=lambda _, one: _size((one,))
+            cache_bytes, size=lambda _, one: _size((one,))
         )
         self._remains = LruCache[_SiblingsId, Antichain](
             REMAINS_BYTES_MAX, size=lambda _, siblings: _size(siblings)

@@ -55,10 +55,6 @@ from twisted_kvs.core.replica.pending import (
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Outline, Outlines, Version, unread_bytes
 
-FORMER_BYTES_MAX = 256 * 2**20
-"""Limit for the former siblings that a snapshot keeps; above it, the snapshot is
-invalid (``is_void``)."""
-
 
 class MustRestart(Exception):
     """A long step must begin again; it keeps its locks."""
@@ -67,8 +63,13 @@ class MustRestart(Exception):
 class StepSnapshot:
     """One long step's snapshot of the keys, and its locks."""
 
-    def __init__(self, replica: Replica, *, locks: bool) -> None:
+    def __init__(self, replica: Replica, *, locks: bool, former_bytes_max: int) -> None:
+        """
+        :param former_bytes_max: limit for the former siblings that the snapshot keeps;
+            above it, the snapshot is invalid (``is_void``).
+        """
         self._replica, self.locks = replica, locks
+        self._former_bytes_max = former_bytes_max
         self._present: PendingSiblings = replica.antichains
         self.rows = RowIndex(self._row_names)
         self._locked: dict[str, bool] = {}
@@ -116,7 +117,7 @@ class StepSnapshot:
     def _advance(self) -> None:
         self.frontier, self.had_all = self._replica.applied, self._replica.has_all()
         self._former.clear()
-        self._former_bytes = self._loaded_bytes = 0
+        self.former_bytes = self._loaded_bytes = 0
         self._written_by_steps.clear()
 
     # Reads.
@@ -234,13 +235,13 @@ class StepSnapshot:
             return
         # A step that locks will advance to the present, unless it is behind.
         if (size := unread_bytes(before)) and (self.is_behind or not self.locks):
-            has_room = self._former_bytes + size <= FORMER_BYTES_MAX // 2
+            has_room = self.former_bytes + size <= self._former_bytes_max // 2
             if has_room and self._loaded_bytes <= unread.LOADED_BYTES_MAX:
                 self._loaded_bytes += size
                 before = self._present.values.whole(before)
         self._former[key] = before
-        self._former_bytes += size_of(key, before)
-        self.is_void = self._former_bytes > FORMER_BYTES_MAX
+        self.former_bytes += size_of(key, before)
+        self.is_void = self.former_bytes > self._former_bytes_max
 
     def staging(self, stage: int, keys: Collection[str], *, is_first: bool) -> None:
         """Record a part of a stage.  Its keys count as changed from now on."""
