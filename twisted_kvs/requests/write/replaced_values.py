@@ -11,8 +11,8 @@ remains stay in the replica's cache.  ``ReplicaWrites`` tries again, with other 
 between, until a try finds them all.  A client that gives up meanwhile loses nothing of
 that progress.
 
-``test_batch_that_deletes_hashes`` in ``tests/protocol/test_big_deletes.py`` plays the
-case.
+``HashTests.test_batch_that_deletes`` in ``tests/protocol/test_loaded_bytes.py`` plays
+the case.
 
 Rules: R21, batches; R64, bounded transactions.
 """
