@@ -10,23 +10,30 @@ from typing import TypeVar
 
 import apsw
 from msgspec.structs import replace
+from twisted.internet.defer import Deferred
 
+from tests.outlines import stored
 from tests.storage.commits import A, B, dots, hash_of, listed, tombstone, version
-from twisted_kvs.core.crdt.contents import ValueKind, kind_of
+from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.errors import DiskFull
-from twisted_kvs.core.unread import is_unread
+from twisted_kvs.core.replica.state import Commit
+from twisted_kvs.core.unread import LONG_BYTES, Unread
 from twisted_kvs.core.values import CRDT
 from twisted_kvs.core.versions import Version
 from twisted_kvs.storage.api import START
-from twisted_kvs.storage.sqlite import store, writing
+from twisted_kvs.storage.sqlite import writing
+from twisted_kvs.storage.sqlite.queries.outlines import RowReader
 from twisted_kvs.storage.sqlite.tables import memtable
+from twisted_kvs.storage.sqlite.tables.replaced import DUE_BYTES
 from twisted_kvs.storage.sqlite.writing import CommitWriter
 
+from .closed_stores import run_sql
 from .store_case import SECRET, WAL, FilesCase
 
 T = TypeVar("T")
 COUNT, VALUE = 40, SECRET * 8000
 SLICE_BYTES = 2 * len(VALUE)
+FEW = DUE_BYTES // len(VALUE)
 
 
 class ReplacedCase(FilesCase):
@@ -57,6 +64,10 @@ class ReplacedCase(FilesCase):
     def writer(self) -> CommitWriter:
         assert self.storage._writer is not None
         return self.storage._writer
+
+    def waiting(self) -> object:
+        """Count the rows that are removed and not erased."""
+        return run_sql(self.path, "SELECT count(*) FROM replaced")[0][0]
 
     def assert_erased_in_slices(self, bytes_max: int = 3 * SLICE_BYTES) -> None:
         self.storage.clean_up_idle()
@@ -132,7 +143,6 @@ class WaitingTests(ReplacedCase):
             self.assertEqual(dots(listed(snapshot)), dots(expected))
         for found in (
             map(storage.versions, keys),
-            map(storage.outline, keys),
             storage.versions_of(
                 [one.key for one in expected if not one.value]
             ).values(),
@@ -173,49 +183,166 @@ class WaitingTests(ReplacedCase):
             self.assertEqual(connection.execute(query % "NOT IN").get, 0)
 
 
-class OutlineTests(ReplacedCase):
-    """The replica has not loaded the values that it replaces."""
+class FewBytesTests(ReplacedCase):
+    """Less than ``DUE_BYTES`` are not worth a transaction of their own."""
 
-    def test_values_stay_until_the_commit_is_published(self) -> None:
-        """Until then a read shows them, although the store's thread cleans up."""
-        unread = [one for old in self.old for one in self.storage.outline(old.key)]
-        self.assertTrue(all(map(is_unread, unread)))
-        commit = self.commits.of(insert=self.tombstones, remove=dots(unread))
-        self.writer.apply(replace(commit, removed=tuple(unread), has_unread=True))
-        self.assertFalse(self.writer.replaced.can_erase)
+    def remove(self, count: int) -> None:
+        self.patch(writing, "SMALL_ROWS", -1)  # No commit goes into the log.
+        self.put(remove=dots(self.old[:count]))
+
+    def test_they_wait_for_the_next_transaction(self) -> None:
+        self.remove(2)
+        self.assertEqual(self.waiting(), 2)
+        self.put()
+        self.assertEqual(self.waiting(), 0)
+
+    def test_idle_store_erases_them(self) -> None:
+        """It erases all, also if that takes several slices."""
+        self.remove(FEW)
+        self.assertEqual(self.waiting(), FEW)
+        self.storage.clean_up_idle()
+        self.assertEqual(self.waiting(), 0)
+
+    def test_more_are_erased_at_once(self) -> None:
+        self.remove(COUNT)
+        self.assertIn(self.waiting(), range(FEW + 1))
+
+    def test_store_that_saves_space_does_not_wait(self) -> None:
+        self.patch(self.writer.space, "saves_space", True)
+        self.remove(2)
+        self.assertEqual(self.waiting(), 0)
+
+
+class HoldingTests(ReplacedCase):
+    """The replica may load a removed value until the commit's callbacks have run."""
+
+    def removal(self, *keys: str) -> Commit:
+        """Return the commit of a replica that has not loaded the values."""
+        unread = tuple([one for key in keys for one in self.storage.versions(key)])
+        self.assertEqual([type(one.value) for one in unread], [Unread] * len(keys))
+        commit = self.commits.of(remove=[one.dot for one in unread])
+        return replace(commit, removed=unread)
+
+    def loaded_in_callback(self, commit: Commit) -> set[bytes | None]:
+        """Store a commit; its callback cleans up, and then loads what was removed."""
+
+        def load(_: object) -> set[bytes | None]:
+            self.storage.clean_up_idle()
+            self.assertEqual([v for v in commit.removed if self.held(v.key)], [])
+            return {self.storage.load(one).value for one in commit.removed}
+
+        # With a real thread, the caller adds its callback before the commit ends.
+        thread, written = self.storage._thread, Deferred[None]()
+        run = thread.run
+        late = self.patch(
+            thread, "run", lambda work: written.addCallback(lambda _: run(work))
+        )
+        loaded = self.storage.commit(commit).addCallback(load)
+        late.restore()
+        written.callback(None)
+        return self.successResultOf(loaded)
+
+    def test_removal_from_the_database(self) -> None:
+        commit = self.removal(*[one.key for one in self.old])
+        self.assertEqual(self.loaded_in_callback(commit), {VALUE})
+        self.assertEqual(self.storage.result.live_hash, hash_of([]))
+        self.assert_erased_in_slices()
+
+    def test_removal_through_the_log(self) -> None:
+        """The flush that follows the commit keeps the row, and erases it later."""
+        self.put(remove=dots(self.old[1:]))
+        self.storage.clean_up_idle()
+        self.put()  # A commit allows the log again.
+        logged = self.watch_log()
+        self.assertEqual(self.loaded_in_callback(self.removal("k1")), {VALUE})
+        self.assertEqual((len(logged), self.waiting()), (1, 1))
+        self.assert_erased_in_slices()
+
+    def assert_loads_logged_row(self, *, rows_max: int) -> None:
+        value = SECRET * (LONG_BYTES // len(SECRET) + 1)
+        self.put(remove=dots(self.old))
+        self.storage.clean_up_idle()
+        self.put()
+        logged = self.watch_log()
+        self.put(version(A, COUNT + 1, "new", value=value))
+        self.assertEqual(len(logged), 1)
+        self.patch(writing, "SMALL_ROWS", rows_max)
+        self.assertEqual(self.loaded_in_callback(self.removal("new")), {value})
+        self.assertEqual(len(logged), 1 + rows_max)
+        self.assert_erased_in_slices()
+
+    def test_row_that_was_only_in_the_memtable(self) -> None:
+        """The log gets the write and its removal, so the database never has the row."""
+        self.assert_loads_logged_row(rows_max=1)
+
+    def test_row_that_its_removal_flushes(self) -> None:
+        self.assert_loads_logged_row(rows_max=0)
+
+    def watch_log(self) -> list[bytes]:
+        """Return a list that gets each commit which goes into the log."""
+        logged, append = list[bytes](), self.log.append_commit
+
+        def noting(commit: bytes) -> None:
+            logged.append(commit)
+            append(commit)
+
+        self.patch(self.log, "append_commit", noting)
+        return logged
+
+    def test_next_commit_erases_no_held_row(self) -> None:
+        """A callback may begin the next commit, which holds only its own rows."""
+        first = self.removal(*[one.key for one in self.old[1:]])
+        second = self.removal("k1")
+        for commit in first, second:
+            self.writer.apply(commit)
         self.writer.flush()
-        self.assertEqual({self.storage.with_value(v).value for v in unread}, {VALUE})
-        self.assertEqual(self.writer.tally.live_hash, hash_of(self.tombstones))
-
-    def test_values_that_a_stage_hides(self) -> None:
-        """A read gets the staged tombstone, and does not load the value behind it."""
-        self.stage(1, *self.tombstones[1:])
-        self.finish(self.commits.validate(1, {B: COUNT}))
-        self.assertTrue(self.storage.versions(self.old[0].key)[0].value == VALUE)
-        # The query that loads the values now finds nothing.
-        self.patch(store, "STORED_OF_KEY", "SELECT ? WHERE false")
-        found = [self.held(one.key) for one in self.old[1:]]
-        self.assertEqual(found, [[one.dot] for one in self.tombstones[1:]])
+        self.assertFalse(self.writer.replaced.is_due)
+        self.assertEqual(self.waiting(), COUNT)
+        self.writer.replaced.release(first.number)
+        for _ in range(COUNT):
+            self.writer.flush()
+        self.assertEqual(self.waiting(), 1)
+        self.assertEqual(self.storage.load(second.removed[0]).value, VALUE)
 
     def test_failed_commit_holds_nothing(self) -> None:
         """On a full disk, the values of earlier deletes are still erased."""
-        self.writer.apply(self.commits.of(remove=dots(self.old[1:])))
+        earlier = self.commits.of(remove=dots(self.old[1:]))
+        self.writer.apply(earlier)
+        self.writer.replaced.release(earlier.number)
         self.writer.flush()
 
         def fail(*_: object) -> None:
             raise DiskFull("no room")
 
-        self.patch(CommitWriter, "_change", fail)
-        commit = replace(self.commits.of(remove=dots(self.old[:1])), has_unread=True)
-        self.assertRaises(DiskFull, self.writer.apply, commit)
-        self.assertTrue(self.writer.replaced.can_erase)
+        # The commit fails after it has removed its row.
+        self.patch(writing, "make_record", fail)
+        self.assertRaises(DiskFull, self.writer.apply, self.removal("k1"))
+        self.assertTrue(self.writer.replaced.is_due)
+
+
+class OutlineTests(ReplacedCase):
+    """A lookup reads no long value."""
+
+    def test_values_that_a_stage_hides(self) -> None:
+        """A read gets the staged tombstone, and does not load the value behind it."""
+        self.stage(1, *self.tombstones[1:])
+        self.finish(self.commits.validate(1, {B: COUNT}))
+        self.assertTrue(stored(self.storage, self.old[0].key)[0].value == VALUE)
+        self.patch(RowReader, "load", self.fail)
+        found = [self.held(one.key) for one in self.old[1:]]
+        self.assertEqual(found, [[one.dot] for one in self.tombstones[1:]])
 
     def test_crdt(self) -> None:
-        """An unread CRDT shows its kind, also if it is in pieces; a list is read."""
-        for counter, value in enumerate((VALUE, VALUE * 30), 98):
-            self.put(version(A, counter, f"h{counter}", value=CRDT + b"h" + value))
-            [found] = self.storage.outline(f"h{counter}")
-            self.assertTrue(is_unread(found))
-            self.assertIs(kind_of(found.value or b""), ValueKind.HASH)
-        self.put(version(A, 100, "list", value=CRDT + b"l" + VALUE))
-        self.assertFalse(is_unread(self.storage.outline("list")[0]))
+        """An unread CRDT shows its kind, also if it is in pieces."""
+        for counter, (start, kind, value) in enumerate(
+            [
+                (b"h", ValueKind.HASH, VALUE),
+                (b"h", ValueKind.HASH, VALUE * 30),
+                (b"l", ValueKind.LIST, VALUE),
+            ],
+            98,
+        ):
+            self.put(version(A, counter, f"c{counter}", value=CRDT + start + value))
+            [found] = self.storage.versions(f"c{counter}")
+            self.assertIsInstance(found.value, Unread)
+            self.assertIs(found.kind, kind)
