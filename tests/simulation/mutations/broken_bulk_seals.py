@@ -50,7 +50,7 @@ MUTATIONS = (
     Mutation(
         "R9",
         "a bulk seal leaves no graves",
-        "self.graveyard.bury_bulk(only)",
+        "self.graveyard.bury_bulk(values.load(only))",
         "pass",
         "tests.protocol.test_seals.BulkSealTests.test_only_graves_are_left",
     ),

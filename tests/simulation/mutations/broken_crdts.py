@@ -129,8 +129,8 @@ MUTATIONS = (
     Mutation(
         "R11",
         "siblings that have emptied each other forget their pasts",
-        "keeps_pasts = len(siblings) > 1 and _is_emptied(winner(siblings))",
-        "keeps_pasts = False",
+        "has_crdt(siblings) and _is_emptied(winner(siblings, load))",
+        "False",
         History("empty_with_dead_member node=n0 other=n0"),
     ),
     Mutation(

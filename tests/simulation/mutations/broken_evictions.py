@@ -23,8 +23,8 @@ MUTATIONS = (
     Mutation(
         "R46",
         "a freed value beats its overwrite by a slow clock",
-        "elif not _is_replaced(sibling, siblings):",
-        "else:",
+        "if not (v.is_freed and _is_replaced(v, siblings))]",
+        "]",
         "tests.core.test_freed.JoinTests.test_slow_overwrite",
     ),
     Mutation(
@@ -70,8 +70,8 @@ MUTATIONS = (
     Mutation(
         "R46",
         "a value is freed before it expires",
-        "won.value and won.is_over(passed_us)",
-        "won.value",
+        "merges(won.value) or not won.is_over(passed_us)",
+        "merges(won.value)",
         "tests.protocol.test_absences.AbsenceTests.test_clocks_ahead",
         also=(("if v.expires <= passed_us", "if True"),),
     ),
@@ -108,8 +108,8 @@ MUTATIONS = (
     Mutation(
         "R46",
         "clients see a freed value that a sibling has replaced",
-        "in _originals(siblings).items() if",
-        "in zip(siblings, siblings) if",
+        "(unreplaced := _unreplaced(siblings))",
+        "(unreplaced := siblings)",
         "tests.protocol.test_absent_versions.ExpiredTests.test_renewal_is_no_conflict",
     ),
     Mutation(
@@ -247,8 +247,9 @@ MUTATIONS = (
     Mutation(
         "R45",
         "an eviction removes the items that it has seen",
-        "replica.editor.forgetting(shown)",
-        "replica.editor.replacing(siblings, None, 0, ts_below)[0]",
+        "replica.editor.forgetting(replica.antichains.values.load(shown))",
+        "replica.editor.replacing("
+        "replica.antichains.values.whole(siblings), None, 0, ts_below)[0]",
         "tests.eviction.test_whole_keys.WholeKeyTests.test_concurrent_change",
     ),
     Mutation(
@@ -325,8 +326,8 @@ MUTATIONS = (
     Mutation(
         "R45",
         "deletes are forgotten like evictions",
-        "won if all(one.is_seal or is_evicting(one) for one in siblings) else None",
-        "won",
+        "all(one.is_seal or is_evicting(one, load) for one in siblings)",
+        "True",
         "tests.eviction.test_replicas.PartitionTests.test_deletes_stay",
     ),
     Mutation(

@@ -10,7 +10,7 @@ MUTATIONS = (
     Mutation(
         "R24",
         "a key counts if any of its siblings has a value",
-        "winner = visible(siblings, wall_us=max(passed, default=0))",
+        "winner = visible(siblings, wall_us=max(passed, default=0), load=load)",
         "winner = next((v for v in siblings if not v.is_over(0)), None)",
         History(
             "put node=n0; advance milliseconds=200; partition members=n0; "

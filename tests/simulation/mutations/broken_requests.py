@@ -435,8 +435,8 @@ MUTATIONS = (
     Mutation(
         "R23",
         "a condition is checked against what is on disk",
-        "siblings = self.antichains.outline(key)\n        return siblings_etag",
-        "siblings = self.antichains.durable(key)\n        return siblings_etag",
+        "(self.antichains.durable if durable else self.antichains.applied)",
+        "self.antichains.durable",
         "tests.requests.routing.test_policy.RaceTests.test_one_of_several_wins",
     ),
     Mutation(

@@ -160,14 +160,14 @@ MUTATIONS = (
     Mutation(
         "R31",
         "a renewal has no effect",
-        "renewed = KeyValue(stored.value, expires)",
-        "renewed = stored",
+        "renewed = held._replace(expires=expires)",
+        "renewed = held",
         "tests.resp.test_renewals.RenewalTests.test_the_longest_renewal_wins",
     ),
     Mutation(
         "R31",
         "a renewal has no effect on a version that it cannot replace",
-        "version := shown_among(version, concurrent)",
+        "shown_among(version, concurrent, values.load)",
         "version",
         "tests.resp.test_renewals.RenewalTests.test_a_session_from_the_other_side",
     ),
