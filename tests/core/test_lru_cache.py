@@ -44,29 +44,15 @@ class LruCacheTests(SynchronousTestCase):
         self.assertIsNone(self.cache.get(1))
 
     def test_discard(self) -> None:
-        """Old, young and large entries go, and the others stay."""
-        large = LruCache[str, int](100, size=lambda _, size: size)
-        cache = LruCache[str, int](10, size=lambda _, size: size, large=large)
-        for key, size in ("a", 4), ("b", 2), ("c", 2), ("d", 50):
+        """Old and young entries go, and the others stay."""
+        cache = LruCache[str, int](10, size=lambda _, size: size)
+        for key, size in ("a", 4), ("b", 2), ("c", 2):
             cache.put(key, size)
-        cache.discard([*"abde"])
-        self.assertEqual(cache.missing("abcde"), [*"abde"])
+        cache.discard([*"abd"])
+        self.assertEqual(cache.missing("abcd"), [*"abd"])
 
     def test_clear(self) -> None:
         """Nothing is left."""
         self.cache.put(0, "a")
         self.cache.clear()
         self.assertIsNone(self.cache.get(0))
-
-    def test_cache_for_large_entries(self) -> None:
-        """A second cache keeps a large value, but not once that was replaced."""
-        large = LruCache[str, int](100, size=lambda _, size: size)
-        cache = LruCache[str, int](10, size=lambda _, size: size, large=large)
-        cache.put("a", 50)
-        self.assertEqual(cache.get("a"), 50)
-        for key in "abc":
-            cache.put(key, 5)
-        self.assertIsNone(cache.get("a"))
-        cache.put("a", 50)
-        cache.clear()
-        self.assertIsNone(cache.get("a"))

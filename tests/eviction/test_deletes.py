@@ -7,6 +7,7 @@ from typing import Any
 
 from tests.selection import slow
 from twisted_kvs.core.replica.operations.eviction import has_deferred_delete
+from twisted_kvs.simulation.world.values import applied_values
 
 from .capped import CappedCase
 
@@ -146,7 +147,7 @@ class DeleteTests(CappedCase):
         for _ in range(2):
             self.assertEqual(self.ask("HSET", "hash", "user", "bob"), 0)
             self.cluster.advance(5)
-        [version] = self.node(0).replica.antichains.applied("hash")
+        [version] = applied_values(self.node(0))("hash")
         self.assertFalse(has_deferred_delete(version.value))
 
     def test_shorter_ttl(self) -> None:

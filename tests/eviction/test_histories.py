@@ -43,7 +43,7 @@ class StartValueTests(SynchronousTestCase):
         oracle = testbed.monitor.oracle
         evictions = [w for w in oracle.by_key[COUNTER] if w.dot in oracle.evictions]
         self.assertEqual([write.ts < 0 for write in evictions], [True])
-        shown = visible(testbed.cluster.disks[testbed.at(0)].versions(COUNTER))
+        shown = visible(testbed.cluster.disks[testbed.at(0)].stored(COUNTER))
         # The final checks delete all CRDTs.
         simulation.run([], brief=True)
         return numbers_of(shown.value if shown else None)

@@ -8,6 +8,7 @@ from tests.selection import slow
 from twisted_kvs.core.causality import covers
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.versions import visible
+from twisted_kvs.simulation.world.values import durable_values
 from twisted_kvs.web.answers import Answers
 
 from .capped import CAP, VALUE, CappedCase
@@ -169,9 +170,9 @@ class PartitionTests(CappedCase):
         self.cluster.network.heal()
         for _ in range(5000):
             self.cluster.advance(0.001)
-            for replica in [self.node(at).replica for at in range(3)]:
-                if covers(replica.durable.vv, newer.dot):
-                    self.assertIsNone(visible(replica.antichains.durable("key")))
+            for node in map(self.node, range(3)):
+                if covers(node.replica.durable.vv, newer.dot):
+                    self.assertIsNone(visible(durable_values(node)("key")))
         self.assertTrue(covers(self.node(2).replica.durable.vv, newer.dot))
 
     def test_member_that_does_not_evict(self) -> None:
@@ -231,7 +232,7 @@ class SlowClockTests(CappedCase):
         """Check all stores after the partition and after compaction."""
         self.heal()
         for disk in self.cluster.disks.values():
-            shown = visible(disk.versions("key"))
+            shown = visible(disk.stored("key"))
             self.assertEqual(shown and shown.value, value)
 
     def test_replacing_write_wins(self) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.links.chain import ChainCase
 from tests.selection import slow
 from twisted_kvs.core.crdt.contents import content_of
+from twisted_kvs.simulation.world.values import durable_values
 
 
 @slow
@@ -40,7 +41,7 @@ class FieldTests(ChainCase):
         self.advance(20)
         self.assertEqual(self.shop("HMGET", "price:large", 0, "offer"), [None, None])
         for node in *self.shop.primaries(), *self.office.primaries():
-            [small] = node.replica.antichains.durable("price:small")
+            [small] = durable_values(node)("price:small")
             self.assertNotIn(b"offer", content_of(small.value or b"").items)
         self.chain.heal()
         self.chain.reach("live")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any
 
 from twisted.internet.defer import ensureDeferred
@@ -25,7 +24,6 @@ from twisted_kvs.core.messages.requests import Operation, Selection
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.queries.losers import lost_versions
 from twisted_kvs.core.replica.pending import PendingSiblings
-from twisted_kvs.core.versions import Version
 from twisted_kvs.node import Node
 from twisted_kvs.operators import conflicts
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
@@ -279,14 +277,14 @@ class ListTests(_Heals):
         """The search for conflicts does not load the keys that a delta overwrites."""
         self.start(2, k=2, delta_part_versions_max=2)
         loaded: set[str] = set()
-        load = PendingSiblings.durable_versions
+        prepare = PendingSiblings.prepare
 
-        def noting(antichains: PendingSiblings, keys: list[str]) -> Iterator[Version]:
+        def noting(antichains: PendingSiblings, keys: list[str]) -> None:
             loaded.update(keys)
-            return load(antichains, keys)
+            prepare(antichains, keys)
 
         self.patch(conflicts, "SCANNED_MAX", 2)
-        self.patch(PendingSiblings, "durable_versions", noting)
+        self.patch(PendingSiblings, "prepare", noting)
         self.diverge("MSET a 0 b 0 c 0 d 0", "SET k 1", "SET a 1; DEL b c d; SET k 2")
         loaded.clear()
         self.cluster.advance(5)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from itertools import count
 
 from tests.eviction.capped import VALUE, CappedCase
+from tests.outlines import no_load
 from tests.selection import slow
 from twisted_kvs.core.gc.key_filter import may_have
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
@@ -102,10 +103,11 @@ class ExpiredTests(CappedCase):
         """
         self.ask("SET", "key", VALUE, "EX", 1)
         self.cluster.advance(16)
-        old, freed = [self.cluster.disks[self.names[n]].versions("key") for n in (2, 0)]
+        old, freed = [self.cluster.disks[self.names[n]].stored("key") for n in (2, 0)]
         now_us = self.cluster.wall_us(self.names[2])
         for wall_us, name in (now_us, "del"), (now_us - 16 * 10**6, "evicted"):
-            self.assertEqual(describe(freed[0].dot, old, freed, wall_us).names, (name,))
+            change = describe(freed[0].dot, old, freed, wall_us, no_load)
+            self.assertEqual(change.names, (name,))
 
     def test_listings_jump(self) -> None:
         """SCAN and RANDOMKEY read no more beside more expired values."""

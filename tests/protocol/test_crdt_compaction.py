@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.outlines import no_load
 from tests.protocol.merging_case import MergingCase
 from tests.protocol.written import LOCAL, play
 from tests.selection import slow
@@ -75,7 +76,7 @@ class DocumentedOutcomeTests(SynchronousTestCase):
 
         def stay(seed: int) -> bool:
             simulation = play(history, seed=seed, nodes=2, k=2, keys=1).run([])
-            siblings = simulation.cluster.disks[simulation.names[0]].versions("m.set")
+            siblings = simulation.cluster.disks[simulation.names[0]].stored("m.set")
             self.assertIsNone(visible(siblings))
             return len(siblings) == 2
 
@@ -96,10 +97,11 @@ class PassTests(MergingCase):
         for command in "SADD k a", "SREM k a":
             self.ask(2, command)
         [tombstone], [empty] = (
-            self.cluster.disks[self.names[at]].versions("k") for at in (0, 2)
+            self.cluster.disks[self.names[at]].stored("k") for at in (0, 2)
         )
         self.assertTrue(empty.past and empty.value and tombstone.value is None)
-        left, _ = forget_stable((tombstone, empty), join(tombstone.upto, empty.upto))
+        stable = join(tombstone.upto, empty.upto)
+        left, _ = forget_stable((tombstone, empty), stable, no_load)
         self.assertEqual([version.past for version in left], [{}, {}])
 
     def test_a_pause_during_a_pass(self) -> None:

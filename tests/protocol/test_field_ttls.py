@@ -68,8 +68,9 @@ class FieldCase(MergingCase):
 
     def stored(self, at: int = 0) -> bytes:
         """Return all values in a node's store."""
-        listed = self.node(at).storage.listed(ROWS)
-        return b"".join([v.value or b"" for _, siblings in listed for v in siblings])
+        storage = self.node(at).storage
+        found = [one for _, siblings in storage.listed(ROWS) for one in siblings]
+        return b"".join([storage.load(one).value or b"" for one in found])
 
 
 @slow

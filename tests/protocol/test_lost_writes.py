@@ -404,7 +404,7 @@ class DeletedMeanwhileTests(LostWriteCase):
 
     def stored(self, key: str) -> tuple[Version, ...]:
         """Return the versions that the first node has on its disk."""
-        return self.cluster.disks[self.names[0]].versions(key)
+        return self.cluster.disks[self.names[0]].stored(key)
 
     def test_h27_the_value_stays_deleted(self) -> None:
         """

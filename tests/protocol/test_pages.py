@@ -21,6 +21,7 @@ from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.replica.operations.eviction import evict
 from twisted_kvs.core.settings import PageSize
 from twisted_kvs.simulation.checks.pages import trees_in
+from twisted_kvs.simulation.world.values import applied_values, durable_values
 from twisted_kvs.web.answers import Answers
 
 MANY = [f"m{number}" for number in range(24)]
@@ -42,7 +43,7 @@ class PagesCase(MergingCase):
         self.cluster.advance(3)
 
     def trees(self) -> int:
-        return len(trees_in(self.node(0).replica.antichains.durable("k")))
+        return len(trees_in(durable_values(self.node(0))("k")))
 
     def sweep_all(self) -> None:
         """Restart the first node, which then examines all rows at once."""
@@ -370,7 +371,7 @@ class SummaryTests(PagesCase):
         self.add(0, *MANY[8:])
         self.add(2, "a")
         self.injector.heal()
-        siblings = self.node(2).replica.antichains.durable
+        siblings = durable_values(self.node(2))
         self.cluster.advance(3, until=lambda: len(siblings("k")) > 1)
         self.injector.partition(0b100)
         asking = maybeDeferred(Answers(self.node(2)).get, "k", EMPTY_PAYLOAD)
@@ -420,6 +421,7 @@ class FoldTests(PagesCase):
         self.cluster.advance(SWEPT_S)
         self.assertEqual(self.ask(0, "HINCRBY k n 1"), 1003)
         antichains = self.node(0).replica.antichains
-        head = State.of(antichains.applied("k")[0].value)
-        tree = PageTree("k", head, antichains.applied, antichains.applied_rows)
+        applied = applied_values(self.node(0))
+        head = State.of(applied("k")[0].value)
+        tree = PageTree("k", head, applied, antichains.applied_rows)
         self.assertEqual(tree.page_of(b"n").cell(b"n").shares[PRUNED].total, 1000)

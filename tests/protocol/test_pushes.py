@@ -9,6 +9,7 @@ from tests.selection import slow
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.versions import winner
 from twisted_kvs.simulation.world.redis_client import encode_command
+from twisted_kvs.simulation.world.values import durable_values
 
 LONG = [b"%d" % n for n in range(40)]
 """More elements than a head holds."""
@@ -41,7 +42,7 @@ class RepeatedPushTests(SecondTryCase):
         self.assertEqual(self.everywhere("EXISTS", key), [int(bool(elements))] * 4)
 
     def records(self) -> int:
-        won = winner(self.node(self.other).replica.antichains.durable("q"))
+        won = winner(durable_values(self.node(self.other))("q"))
         assert won is not None
         return len(State.of(won.value).history.pushes)
 

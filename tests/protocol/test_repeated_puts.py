@@ -8,6 +8,7 @@ from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.versions import winner
 from twisted_kvs.requests.routing.policy import RoutingPolicy
 from twisted_kvs.simulation.world.redis_client import encode_command
+from twisted_kvs.simulation.world.values import durable_values
 
 MANY = [str(n) for n in range(500)]
 """Enough members for several pages."""
@@ -177,6 +178,6 @@ class RepeatedPutTests(SecondTryCase):
         for member in range(5):
             self.lines[PROXY].ask("SADD", "k", member)
         self.cluster.advance(1)
-        won = winner(self.node(self.first).replica.antichains.durable("k"))
+        won = winner(durable_values(self.node(self.first))("k"))
         assert won is not None
         self.assertEqual(len(State.of(won.value).history.pushes), 1)

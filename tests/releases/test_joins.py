@@ -14,6 +14,7 @@ from tests.selection import slow
 from twisted_kvs.core.crdt.contents import plain_of
 from twisted_kvs.core.formats.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.core.versions import Antichain, winner
+from twisted_kvs.simulation.world.values import durable_values
 
 CHANGES = (
     "SET k old",
@@ -73,7 +74,7 @@ class UpgradeTests(MergingCase):
                 for command in commands.split(","):
                     self.ask(at, command.replace("k", key))
         self.assertEqual(self.node(0).protocol.agreed, PROTOCOL_MIN)
-        one, other = (self.node(at).replica.antichains.durable for at in (0, 2))
+        one, other = (durable_values(self.node(at)) for at in (0, 2))
         keys = [one(key) + other(key) for key in pairs]
         shown = [[plain_of(v.value or b""), v.expires] for v in map(winner, keys) if v]
         self.assertEqual(shown, released_joins(keys))

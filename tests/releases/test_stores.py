@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.outlines import stored
 from tests.selection import slow
 from tests.storage.commits import listed
 from tests.storage.sqlite.closed_stores import run_sql
@@ -198,7 +199,7 @@ class ReleasedStoreTests(SynchronousTestCase):
         for opened in self.open(*NAMES):
             merged, stores = opened.answers["merged"], opened.stores.values()
             siblings = {
-                key: find_siblings(x for store in stores for x in store.versions(key))
+                key: find_siblings(x for store in stores for x in stored(store, key))
                 for key in merged
             }
             opened.advance(CONVERGED_S)

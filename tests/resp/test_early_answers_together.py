@@ -5,11 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 
-import msgspec
-
 from tests.selection import slow
 from twisted_kvs.core.values import DAMAGED
-from twisted_kvs.core.versions import Antichain
+from twisted_kvs.core.versions import Outlines, with_value
 from twisted_kvs.simulation.world.redis_client import encode_command
 
 from .early_case import EarlyCase
@@ -208,10 +206,10 @@ class NoLossTests(TogetherCase):
         self.patch(self.simulation.monitor, "on_time_step", lambda: None)
         read = self.disk.versions
 
-        def damaged(key: str) -> Antichain:
+        def damaged(key: str) -> Outlines:
             if key != "k":
                 return read(key)
-            return tuple(msgspec.structs.replace(v, value=DAMAGED) for v in read(key))
+            return tuple(with_value(one, DAMAGED) for one in read(key))
 
         self.patch(self.disk, "versions", damaged)
         self.node(0).replica.antichains.clear()

@@ -44,7 +44,7 @@ class FieldCase(PagesCase):
         """Return all values in a node's store."""
         storage = self.node(at).storage
         found = [one for _, siblings in storage.listed(ROWS) for one in siblings]
-        return b"".join([one.value or b"" for one in found])
+        return b"".join([storage.load(one).value or b"" for one in found])
 
 
 class WholeTests(FieldCase):
@@ -230,7 +230,7 @@ class PagedTests(WholeTests):
         read = disk.versions
 
         def damaged(key: str) -> Antichain:
-            found = read(key)
+            found = disk.whole(read(key))
             is_hit = any(b"<f0>" in (one.value or b"") for one in found)
             return tuple(replace(v, value=DAMAGED) for v in found) if is_hit else found
 

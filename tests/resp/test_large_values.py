@@ -19,6 +19,7 @@ from twisted_kvs.core.settings import MIB
 from twisted_kvs.core.values import from_stored
 from twisted_kvs.limits.refused_writes import LOG_INTERVAL_S
 from twisted_kvs.replication.pushes import large_values
+from twisted_kvs.simulation.world.values import durable_values
 from twisted_kvs.web.answers import Answers
 
 from .redis_case import RedisCase
@@ -64,7 +65,7 @@ class LargeValueTests(BackupCase):
         """A large write is answered when each replica can show it."""
         self.cluster.disks[self.names[2]].delay_s = 0.5, 0.5
         self.assertEqual(self.connect().ask("SET", "k", bytes(3 * MIB)), "OK")
-        self.assertEqual(len(self.node(2).replica.antichains.durable("k")), 1)
+        self.assertEqual(len(durable_values(self.node(2))("k")), 1)
 
     def test_slow_read(self) -> None:
         """A proxy waits for a large value, and does not say that the key has none."""
@@ -99,7 +100,7 @@ class PreloadTests(RedisCase):
 
     def assert_everywhere(self, content: bytes) -> None:
         for at in range(3):
-            [version] = self.node(at).replica.antichains.durable("k")
+            [version] = durable_values(self.node(at))("k")
             self.assertTrue(from_stored(version.value or b"") == content)
 
     def test_sent_once(self) -> None:

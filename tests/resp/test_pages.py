@@ -28,6 +28,7 @@ from twisted_kvs.core.settings import PageSize
 from twisted_kvs.lua.process import LuaProcess
 from twisted_kvs.runtime import slices
 from twisted_kvs.simulation.world.redis_client import RefusedCommand, encode_command
+from twisted_kvs.simulation.world.values import durable_values
 
 
 @slow
@@ -151,7 +152,7 @@ class HeadTests(PagesCase):
         heads = set()
         for number in range(3):
             self.ask("HSET", "k", 0, number)
-            [head] = self.node(0).replica.antichains.durable("k")
+            [head] = durable_values(self.node(0))("k")
             heads.add(tuple(content_of(head.value or b"").items.items()))
         self.assertEqual(len(heads), 3)
 
@@ -164,7 +165,7 @@ class HeadTests(PagesCase):
         self.cluster.advance(10)
         node, before = self.node(0), self.rows()
         [row] = node.storage.keys(rows_of("k"), 1)
-        [page] = node.replica.antichains.durable(row)
+        [page] = durable_values(node)(row)
         late = (pages_of("k", bytes(16)), page.value, 0), page.ts, ()
         node.committer.expect(node.replica.put_dated([late]))
         node.committer.kick()
@@ -364,9 +365,10 @@ class OutdatedHeadTests(PagesCase):
         self.begin()
         self.ask("SADD", "k", *range(40))
         antichains = self.node(0).replica.antichains
-        head: Any = State.of(antichains.durable("k")[0].value)
+        durable = durable_values(self.node(0))
+        head: Any = State.of(durable("k")[0].value)
         head.history.paging.depth = 1
-        pages = PageTree("k", head, antichains.durable, antichains.durable_rows)
+        pages = PageTree("k", head, durable, antichains.durable_rows)
         for name in [b"%d" % number for number in range(40)]:
             self.assertIn(name, pages.page_of(name).items)
         self.assertFalse(any(map(pages.is_leaf, "0123")))

@@ -18,7 +18,7 @@ from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.gc.fence import Fence, LiveDots
 from twisted_kvs.core.replica.stage_changes import RevealStage, StagePart
 from twisted_kvs.core.replica.state import Commit, Pasts, ReplicaState
-from twisted_kvs.core.versions import SEAL_TS, Version, version_hash
+from twisted_kvs.core.versions import SEAL_TS, Outline, Version, version_hash
 from twisted_kvs.storage.api import START, Cursor
 from twisted_kvs.storage.journal import JournalRecord
 from twisted_kvs.storage.sqlite.snapshot import SqliteSnapshot
@@ -88,7 +88,7 @@ def run_of(actor: Actor, counters: Iterable[int], *, keys: int = 1000) -> list[V
     return [version(actor, n, f"key {n % keys}") for n in counters]
 
 
-def dots(versions: Iterable[Version]) -> list[Dot]:
+def dots(versions: Iterable[Outline]) -> list[Dot]:
     """Return the dots of versions, sorted."""
     return sorted(x.dot for x in versions)
 
@@ -116,7 +116,7 @@ def fence_of(claim: VersionVector, live: Iterable[Dot] = ()) -> Fence:
     return fence
 
 
-def fields(of: Version) -> tuple[object, ...]:
+def fields(of: Outline) -> tuple[object, ...]:
     """Return all that a version is made of."""
     return msgspec.structs.astuple(of)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from twisted_kvs.core.causality import Dot
-from twisted_kvs.core.values import UNREAD
+from twisted_kvs.core.unread import LONG_BYTES, START_BYTES, Unread
 
 from .commits import A, B, dots, tombstone, version
 from .contract import StorageCase
@@ -39,14 +39,18 @@ class ListingsContract(StorageCase):
         self.assertEqual(self.listed(), [("k", [(A, 1), (B, 1)]), ("l", [(A, 3)])])
 
     def test_values_can_be_left_out(self) -> None:
-        """Without values, a value is still told from a tombstone."""
-        self.put(version(A, 1, "a", value=b'"x"'), tombstone(A, 2, "b"))
-        found = [
-            (key, siblings[0].value)
-            for key, siblings in self.storage.listed("", values=False)
-        ]
-        self.assertEqual(found, [("a", UNREAD), ("b", None)])
-        self.assertEqual(self.storage.versions("a")[0].value, b'"x"')
+        """Without values, only the shortest are read; others can be loaded."""
+        lengths = START_BYTES, START_BYTES + 1, LONG_BYTES + 1
+        values = [b"1" * length for length in lengths]
+        self.put(*[version(A, n, f"{n}", value=v) for n, v in enumerate(values, 1)])
+        self.put(tombstone(A, 4, "4"))
+        found = [one for _, [one] in self.storage.listed("", values=False)]
+        self.assertEqual([found[0].value, found[3].value], [values[0], None])
+        for one, value in zip(found[1:3], values[1:], strict=True):
+            assert isinstance(one.value, Unread)
+            self.assertEqual((one.length, one.value.start), (len(value), values[0]))
+            self.assertEqual(self.storage.load(one).value, value)
+        self.assertEqual(self.storage.versions("2")[0].value, values[1])
 
     def test_stage_is_listed_when_it_is_valid(self) -> None:
         """A list has the versions of a stage only when that stage is valid."""

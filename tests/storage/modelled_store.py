@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests import outlines
 from twisted_kvs.core.causality import (
     Actor,
     Dot,
@@ -395,7 +396,10 @@ class ModelledStore:
             assert dots(seen) == sorted(left), "dominated versions were left"
             assert not self.store.count_fault, self.store.count_fault
             size, (wall_us, _), counts = self.store.readable
-            shown = [visible(self.store.versions(key), wall_us=wall_us) for key in KEYS]
+            shown = [
+                visible(outlines.stored(self.store, key), wall_us=wall_us)
+                for key in KEYS
+            ]
             values = [(x.key, x.expires) for x in shown if x]
             assert counts == recounted({}, (), values)
             assert size == sum(

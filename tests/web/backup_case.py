@@ -17,6 +17,7 @@ from twisted_kvs.core.crdt.contents import ValueKind, kind_of, plain_of
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.values import merges
 from twisted_kvs.core.versions import Version, rank, winner
+from twisted_kvs.simulation.world.values import durable_values
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.messages.listings import parse_watch_options
 
@@ -74,7 +75,7 @@ class BackupCase(RedisCase):
         """Return the versions on a disk, the winner first, of keys with any value."""
         found: dict[str, object] = {}
         for key in keys:
-            siblings = self.node(at).replica.antichains.durable(key)
+            siblings = durable_values(self.node(at))(key)
             ranked = sorted(siblings, key=rank, reverse=True)
             if any(version.value is not None for version in siblings):
                 found[key] = [

@@ -35,6 +35,7 @@ from twisted_kvs.core.messages.requests import HIDDEN_MAX, TTL_S_MAX
 from twisted_kvs.core.replica.operations.hidden_siblings import hidden_versions
 from twisted_kvs.core.values import VALUE_BYTES_MAX, from_stored, to_stored
 from twisted_kvs.core.versions import visible
+from twisted_kvs.simulation.world.values import durable_values
 from twisted_kvs.web.messages.bodies import format_time
 
 FUTURE_US = 2 * 10**15
@@ -151,9 +152,7 @@ class LawTests(BackupCase):
         self.cluster.advance(10, until=self.cluster.converged)
         self.cluster.advance(2)
         for key, writes in content.items():
-            self.assertEqual(
-                len(self.node(0).replica.antichains.durable(key)), len(writes)
-            )
+            self.assertEqual(len(durable_values(self.node(0))(key)), len(writes))
 
     @given(contents(WRITES), NODES, NODES)
     @example({"k": [("json", DEEP, 0), ("json", DEEP, 0), ("delete",)]}, PROXY, PROXY)
@@ -179,7 +178,7 @@ class LawTests(BackupCase):
         """Return kind, items and expiry of the winner and of what it hides."""
         found: dict[str, object] = {}
         for key in keys:
-            siblings = self.node(at).replica.antichains.durable(key)
+            siblings = durable_values(self.node(at))(key)
             found[key] = [
                 (content_of(value), expires)
                 for value, expires in map(
@@ -290,7 +289,7 @@ class HiddenTests(BackupCase):
             self.assertEqual(self.connect(at).ask("EXPIREAT", "k", time), 1)
         self.simulation.injector.heal()
         self.cluster.advance(10, until=self.cluster.converged)
-        self.assertEqual(len(self.node(REPLICA).replica.antichains.durable("k")), 2)
+        self.assertEqual(len(durable_values(self.node(REPLICA))("k")), 2)
         found = self.exported(REPLICA)["k"]
         self.assertEqual(
             (found["expires"], found.get("hidden")), ("1900000000.000000", None)

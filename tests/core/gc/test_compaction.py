@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests import strategies as kvs
+from tests.outlines import no_load
 from twisted_kvs.core.causality import VersionVector, covers, join, leq
 from twisted_kvs.core.gc.compaction import awaits_seal, forget_stable, stable
 from twisted_kvs.core.versions import SEAL_TS, Version, maximal, winner
@@ -44,9 +45,9 @@ class SettledTests(SynchronousTestCase):
         self, siblings: tuple[Version, ...], upto: VersionVector
     ) -> None:
         """Only pasts and seals go, and the floor covers what went."""
-        left, floor = forget_stable(siblings, upto)
+        left, floor = forget_stable(siblings, upto, no_load)
         self.assertTrue(leq(floor, upto))
-        before, after = winner(siblings), winner(left)
+        before, after = winner(siblings), winner(left, no_load)
         shown = None if before is None else before.value
         self.assertEqual(None if after is None else after.value, shown)
         kept = {version.dot: version for version in left}
@@ -58,7 +59,7 @@ class SettledTests(SynchronousTestCase):
                 self.assertEqual(now.past, {})
                 self.assertTrue(leq(version.upto, floor))
         self.assertEqual(kept, {})
-        again, more = forget_stable(left, upto)
+        again, more = forget_stable(left, upto, no_load)
         self.assertIs(again, left)
         self.assertTrue(leq(more, floor))
 
@@ -68,7 +69,7 @@ class SettledTests(SynchronousTestCase):
     ) -> None:
         """When all have all, a version is a dot, a time and a name."""
         upto = join({}, *(version.upto for version in siblings))
-        left, _ = forget_stable(siblings, upto)
+        left, _ = forget_stable(siblings, upto, no_load)
         self.assertFalse(any(version.past or version.is_seal for version in left))
 
     def test_only_a_deletion_that_won_and_is_stable_with_all_it_beat_is_sealed(
@@ -81,17 +82,17 @@ class SettledTests(SynchronousTestCase):
         tombstone = Version(B, 1, "k", None, 6, {})
         seal = Version(B, 2, "k", None, SEAL_TS, {B: 1})
         both = {A: 1, B: 1}
-        self.assertTrue(awaits_seal((tombstone,), both))
-        self.assertTrue(awaits_seal(maximal([value, tombstone]), both))
-        self.assertFalse(awaits_seal(maximal([value, tombstone]), {B: 1}))
+        self.assertTrue(awaits_seal((tombstone,), both, no_load))
+        self.assertTrue(awaits_seal(maximal([value, tombstone]), both, no_load))
+        self.assertFalse(awaits_seal(maximal([value, tombstone]), {B: 1}, no_load))
         older = Version(B, 1, "k", None, 4, {})
-        self.assertFalse(awaits_seal(maximal([value, older]), both))
-        self.assertFalse(awaits_seal((seal,), {B: 2}))
-        self.assertFalse(awaits_seal((), both))
+        self.assertFalse(awaits_seal(maximal([value, older]), both, no_load))
+        self.assertFalse(awaits_seal((seal,), {B: 2}, no_load))
+        self.assertFalse(awaits_seal((), both, no_load))
 
     def test_an_expired_value_is_sealed_only_when_it_is_stable(self) -> None:
         """Time alone is not enough: every member must have reported it (R27)."""
         siblings = (Version(A, 1, "k", b"1", 5, {}, 10),)
-        self.assertTrue(awaits_seal(siblings, {A: 1}, passed_us=11))
-        self.assertFalse(awaits_seal(siblings, {A: 1}, passed_us=9))
-        self.assertFalse(awaits_seal(siblings, {}, passed_us=11))
+        self.assertTrue(awaits_seal(siblings, {A: 1}, no_load, passed_us=11))
+        self.assertFalse(awaits_seal(siblings, {A: 1}, no_load, passed_us=9))
+        self.assertFalse(awaits_seal(siblings, {}, no_load, passed_us=11))

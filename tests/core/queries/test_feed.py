@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.core.replica_case import ReplicaCase, Station
+from tests.outlines import no_load
 from tests.selection import slow
 from twisted_kvs.core.auth.secrets import Secrets
 from twisted_kvs.core.payload import Checkpoint, PayloadCodec
@@ -92,7 +93,8 @@ class Reader:
         self.case.assertEqual(len(dict(page.keys)), len(page.keys))
         for key, siblings in page.keys:
             assert key.startswith(self.prefix)
-            won, version = winner(siblings), visible(siblings)
+            whole = tuple(map(no_load, siblings))
+            won, version = winner(whole), visible(whole)
             if won is not None:
                 self._demand_no_older(key, won)
             if version is None:
@@ -119,7 +121,8 @@ class Reader:
 
 def shown(station: Station, prefix: str = "") -> dict[str, bytes | None]:
     """Return the keys that a replica shows."""
-    found = {key: visible(station.replica.antichains.durable(key)) for key in KEYS}
+    antichains = station.replica.antichains
+    found = {key: antichains.values.shown(antichains.durable(key)) for key in KEYS}
     return {
         key: version.value
         for key, version in found.items()

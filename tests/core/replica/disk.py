@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from msgspec.structs import replace
-
 from twisted_kvs.core.causality import Dot, VersionVector, covers
 from twisted_kvs.core.replica.reader import Change
-from twisted_kvs.core.values import UNREAD
-from twisted_kvs.core.versions import Antichain, Version
+from twisted_kvs.core.unread import START_BYTES, Unread
+from twisted_kvs.core.versions import Antichain, Outline, Outlines, Version, outline_of
 
 State = dict[str, Antichain]
 
@@ -27,12 +25,14 @@ class Disk:
         """Read a key."""
         return self.state.get(key, ())
 
-    def outline(self, key: str) -> Antichain:
-        """Read a key; no value is long."""
-        return self.versions(key)
+    def load(self, outline: Outline) -> Version:
+        """Find a version by its dot."""
+        states = self.state, self.written or {}, *self.stages.values()
+        found = [one for state in states for one in state.get(outline.key, ())]
+        return next(one for one in found if one.dot == outline.dot)
 
-    def with_value(self, version: Version) -> Version:
-        return version
+    def text_length(self, outline: Outline) -> int | None:
+        return None
 
     def hides_readable(self, wall_us: int) -> bool:
         return False
@@ -47,13 +47,12 @@ class Disk:
 
     def listed(
         self, first: str, *, values: bool = True, deleted: bool = True
-    ) -> Iterator[tuple[str, Antichain]]:
+    ) -> Iterator[tuple[str, Outlines]]:
         """Read keys from one on; shows commits early, as a store may."""
         state = self.state if self.written is None else self.written
         for key, siblings in sorted(state.items()):
             if key >= first:
-                unread = [replace(v, value=v.value and UNREAD) for v in siblings]
-                yield key, siblings if values else tuple(unread)
+                yield key, siblings if values else tuple(map(_unread, siblings))
 
     def changed(
         self, done: VersionVector, upto: VersionVector, *, examined_max: int
@@ -81,3 +80,10 @@ class Disk:
     def staged(self, stage: int, key: str) -> Antichain:
         """Read a key of a stage."""
         return self.stages.get(stage, {}).get(key, ())
+
+
+def _unread(one: Version) -> Outline:
+    """Leave out even a short value, which a listing without values may do."""
+    if not one.value:
+        return one
+    return outline_of(one, Unread(one.length, one.value[:START_BYTES]))

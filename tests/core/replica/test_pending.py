@@ -10,9 +10,17 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests import strategies as kvs
 from tests.core.replica.disk import Disk, State
+from tests.outlines import no_load
 from twisted_kvs.core.causality import Actor, Dot, VersionVector, covers, join
 from twisted_kvs.core.replica.pending import PendingSiblings
-from twisted_kvs.core.versions import SEAL_TS, Antichain, Version, insert, maximal
+from twisted_kvs.core.versions import (
+    SEAL_TS,
+    Antichain,
+    Outlines,
+    Version,
+    insert,
+    maximal,
+)
 
 KEYS = ("k", "l")
 
@@ -55,7 +63,7 @@ class Naive:
         read = self.pending.applied(key)
         siblings = insert(read, version)
         before = self._before(key)
-        self.applied[key] = siblings
+        self.applied[key] = tuple(map(no_load, siblings))
         known = read if version.counter % 2 else None
         self.pending.change(key, siblings, self.last, before=known)
         difference = self.pending.difference(key, self.last)
@@ -141,7 +149,7 @@ class Naive:
             assert self.pending.changed(done, self.vv, examined_max=100)[0] == left
 
 
-def dots(siblings: Antichain) -> set[Dot]:
+def dots(siblings: Outlines) -> set[Dot]:
     """Return what is in an antichain."""
     return {version.dot for version in siblings}
 
@@ -190,17 +198,23 @@ class PendingTests(SynchronousTestCase):
         assert len(world.pending) == 0
 
 
-class LargeValueTests(SynchronousTestCase):
-    """Keys whose values are too large for ``versions_of``."""
+class LookupTests(SynchronousTestCase):
+    """Lookups that need no values."""
 
     @given(kvs.histories(keys=KEYS))
     def test_versions_without_values(self, history: list[Version]) -> None:
         """The causal payload for a ``DEL`` of many keys needs none of their values."""
         disk = Disk()
         disk.state = {k: maximal(v for v in history if v.key == k) for k in KEYS}
-        self.patch(disk, "versions_of", lambda keys: {})
+        outlines = dict(disk.listed("", values=False))
+        self.patch(
+            disk, "versions_of", lambda keys: {k: outlines.get(k, ()) for k in keys}
+        )
         self.patch(disk, "versions", self.fail)
-        found = PendingSiblings(disk).durable_versions(["absent", *KEYS, "none"])
+        self.patch(disk, "load", self.fail)
+        pending, keys = PendingSiblings(disk), ["absent", *KEYS, "none"]
+        pending.prepare(keys)
+        found = [version for key in keys for version in pending.durable(key)]
         stored = [version for key in KEYS for version in disk.state[key]]
         self.assertEqual([v.upto for v in found], [v.upto for v in stored])
 
@@ -208,15 +222,16 @@ class LargeValueTests(SynchronousTestCase):
 class ListingTests(SynchronousTestCase):
     """Listings without values."""
 
-    def test_siblings_keep_their_values(self) -> None:
+    def test_values_of_siblings_can_be_loaded(self) -> None:
         """Whether a read shows a key with siblings depends on their values (R32)."""
         actors = Actor("10.0.0.1:80#01"), Actor("10.0.0.2:80#01")
         stored = [Version(one, 1, "k", b"1", ts, {}) for ts, one in enumerate(actors)]
         disk = Disk()
         disk.state = {"k": tuple(stored)}
-        listed = PendingSiblings(disk).lister(applied=False, values=False)
-        ((_, siblings),) = listed("k")
-        self.assertEqual([version.value for version in siblings], [b"1", b"1"])
+        pending = PendingSiblings(disk)
+        ((_, siblings),) = pending.lister(applied=False, values=False)("k")
+        loaded = pending.values.whole(siblings)
+        self.assertEqual([version.value for version in loaded], [b"1", b"1"])
 
 
 class RangeTests(SynchronousTestCase):

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import msgspec
 
+from tests.outlines import stored
 from tests.process.surviving import check_whole
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
@@ -50,7 +51,7 @@ def check_registers(path: Path, name: str, least: Mapping[str, int]) -> str:
     state = store.open()
     try:
         for key, number in least.items():
-            shown = winner(store.versions(key))
+            shown = winner(stored(store, key))
             assert shown is not None and shown.value, (
                 f"{key}: lost, {number} was acknowledged"
             )
@@ -71,8 +72,9 @@ def read_large(path: Path, name: str) -> dict[str, bytes]:
     store.open()
     try:
         store.clean_up_idle()
-        found = {key: from_stored(one.value or b"") for key, [one] in store.listed("")}
-        assert all(one.sampled for _, [one] in store.listed(""))
+        versions = [store.load(one) for _, [one] in list(store.listed(""))]
+        found = {one.key: from_stored(one.value or b"") for one in versions}
+        assert all(one.sampled for one in versions)
     finally:
         store.close()
     check_whole(path / "kvs.sqlite")

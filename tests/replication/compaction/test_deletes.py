@@ -16,7 +16,7 @@ from twisted_kvs.core.messages.peer import HelloAnswer
 from twisted_kvs.core.messages.requests import WatchOptions
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.replica.outcomes import Compacted
-from twisted_kvs.core.versions import Version
+from twisted_kvs.core.versions import Outline
 from twisted_kvs.simulation.world.cluster import Client
 from twisted_kvs.storage.api import Cursor
 
@@ -256,7 +256,7 @@ class CompactionTests(DeleteCase):
         for key in keys:
             client.put(self.names[0], key, "v")
             client.delete(self.names[0], key)
-        read, compact = list[Version](), replica.compact
+        read, compact = list[Outline](), replica.compact
 
         def noting(keys: list[str], *args: Any, **options: Any) -> Compacted:
             read.extend(

@@ -28,7 +28,7 @@ class UnseenCase(ClusterCase):
         found = [
             {
                 (version.value or b"").decode().strip('"')
-                for version in self.cluster.disks[name].versions(key)
+                for version in self.cluster.disks[name].stored(key)
             }
             for name in self.node(0).members.replicas()
         ]

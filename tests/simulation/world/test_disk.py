@@ -19,7 +19,7 @@ class CrashTests(SynchronousTestCase):
 
     def test_a_dead_process_erases_no_value(self) -> None:
         """A commit is written, but its process dies before it learns of that."""
-        self.patch(writing, "SMALL_BYTES", 0)  # Values in the log are never unread.
+        self.patch(writing, "SMALL_BYTES", 0)  # The value must reach the database.
         disk = SimulatedDisk(
             Clock(), random.Random(0), delay_s=(1, 1), on_commit=lambda _: None
         )
@@ -30,10 +30,10 @@ class CrashTests(SynchronousTestCase):
         while disk.serial % EARLY_EVERY != EARLY_EVERY - 1:
             disk.commit(commits.of())
             disk.finish_commit()
-        [unread] = disk.outline("k")
+        [unread] = disk.versions("k")
         removal = commits.of(remove=[old.dot])
-        disk.commit(replace(removal, removed=(unread,), has_unread=True))
+        disk.commit(replace(removal, removed=(unread,)))
         disk.crash()
-        self.assertEqual(disk.with_value(unread).value, old.value)
+        self.assertEqual(disk.load(unread).value, old.value)
         disk.open()
         self.assertEqual(disk.versions("k"), ())

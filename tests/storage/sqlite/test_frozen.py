@@ -20,7 +20,7 @@ KEYS = [f"key {n}" for n in range(10)]
 def content(frozen: FrozenStore) -> dict[str, object]:
     """Return all values; the list of keys and the reads by key must agree."""
     listed, by_key = (
-        {key: [one.value for one in siblings] for key, siblings in found}
+        {key: [frozen.load(one).value for one in siblings] for key, siblings in found}
         for found in (
             frozen.listed(""),
             frozen.versions_of(frozen.keys("", 99)).items(),

@@ -10,6 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from tests.outlines import stored
 from tests.selection import slow
 from tests.storage.commits import A, B, C, fields, hash_of, tombstone, version
 from twisted_kvs.core.causality import Actor
@@ -53,7 +54,11 @@ class HidingCase(SqliteCase):
         reader = PendingSiblings(self.storage)
         page = listing.find_page(reader, Selection(limit=99), wall_us=wall_us)
         searched = reader.search("", list, wall_us, "")
-        keys = [key for key, found in searched if visible(found, wall_us=wall_us)]
+        keys = [
+            key
+            for key, found in searched
+            if visible(found, wall_us=wall_us, load=reader.values.load)
+        ]
         self.assertEqual([key for key, _ in page.keys], keys)
         for key, siblings in page.keys:
             self.assertCountEqual([one.dot for one in siblings], self.held(key))
@@ -291,7 +296,7 @@ class DrawnTests(HidingCase):
                 (self.storage.clean_up_idle if what == "rest" else self.restart)()
             for now in 5, *TIMES:
                 read = [
-                    k for k in "abc" if visible(self.storage.versions(k), wall_us=now)
+                    k for k in "abc" if visible(stored(self.storage, k), wall_us=now)
                 ]
                 self.assertEqual(self.shown(now), read)
         for one in self.visible():

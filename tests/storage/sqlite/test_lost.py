@@ -121,11 +121,11 @@ class LostStoreTests(SqliteCase):
     def test_other_errors_are_no_damage(self) -> None:
         """Such an error goes to the caller, and the store stays in use."""
         self.put(version(A, 1))
-        reader = self.storage._reader
-        self.storage._reader = StoreConnection(":memory:")
+        empty = StoreConnection(":memory:")
+        swapped = self.patch(self.storage._rows, "_connection", empty)
         self.assertRaises(apsw.Error, self.storage.versions, "k")
-        self.storage._reader.close()
-        self.storage._reader = reader
+        empty.close()
+        swapped.restore()
         self.assertEqual((self.told, self.held()), ([], [(A, 1)]))
 
     def test_whoever_it_is_tells(self) -> None:

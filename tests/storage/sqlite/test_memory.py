@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import ensureDeferred
 from twisted.internet.task import Clock
 
+from tests.outlines import stored
 from tests.storage.commits import A, listed, version
 from tests.storage.contract import StorageCase
 from twisted_kvs.core.replica.state import Commit, CommitResult
@@ -80,7 +81,7 @@ class MemoryTests(StorageCase):
         self.assertGreater(self.held_bytes(), 10 * MIB)
         self.clock.pump([5] * 4)
         self.assertLess(self.held_bytes(), 3 * MIB)
-        self.assertEqual(self.storage.versions("k1")[0].value, kept.value)
+        self.assertEqual(stored(self.storage, "k1")[0].value, kept.value)
 
     def test_preload_in_turns(self) -> None:
         """A large value does not hold the reactor, and its log is checkpointed."""

@@ -10,12 +10,14 @@ from typing import TypeVar
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
+from tests.outlines import stored
 from tests.selection import slow
 from tests.storage.commits import A, B, hash_of, listed, uncompacted, version
 from twisted_kvs.core.errors import DiskFull, ValueDamaged
 from twisted_kvs.core.gc.usage import usage_of
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.core.values import CRDT, DAMAGED
+from twisted_kvs.core.versions import unread_bytes
 from twisted_kvs.storage.api import START, Expiry
 from twisted_kvs.storage.sqlite.tables import pieces
 from twisted_kvs.storage.sqlite.thread import CallersThread
@@ -49,7 +51,7 @@ class PieceTests(SqliteCase):
 
     def assert_holds(self, value: bytes) -> None:
         for [found] in self.storage.versions("k"), dict(self.storage.listed(""))["k"]:
-            self.assertTrue(found.value == value)
+            self.assertTrue(self.storage.load(found).value == value)
 
     def restart(self) -> None:
         self.crash()
@@ -68,7 +70,8 @@ class PieceTests(SqliteCase):
         self.assertEqual(self.storage.usage, usage_of(versions))
         self.assertEqual(self.storage.result.live_hash, hash_of(versions))
         self.assertEqual(self.storage.by_counter(A, 0, 9)[0].length, len(NEW))
-        self.assertEqual(list(self.storage.versions_of(["k", "small"])), ["small"])
+        found = self.storage.versions_of(["k", "small"])
+        self.assertEqual([*map(unread_bytes, found.values())], [len(NEW), 0])
 
     def test_both_kinds_of_hash(self) -> None:
         """A version keeps its kind of hash, so that all replicas have one checksum."""
@@ -80,22 +83,13 @@ class PieceTests(SqliteCase):
         self.assertEqual([one.key for one in versions if one.sampled], ["new"])
         self.assertEqual(self.storage.result.live_hash, hash_of(versions))
 
-    def test_prefetch(self) -> None:
-        """A prefetched value is not read again, and never shown for a newer one."""
-        self.successResultOf(self.storage.prefetch("k"))
-        self.overwrite(NEW)
-        self.assert_holds(NEW)
-        self.successResultOf(self.storage.prefetch("k"))
-        run_sql(self.path, "DELETE FROM piece")
-        self.assertTrue(self.storage.versions("k")[0].value == NEW)
-
     def test_commit_is_short(self) -> None:
         """The commit of a preloaded value does not write it again."""
         self.preload(NEW)
         self.storage.clean_up_idle()
         self.put(version(A, 2, "other", value=NEW))
         self.assertLess(self.storage.wal_bytes, MIB / 10)
-        self.assertTrue(self.storage.versions("other")[0].value == NEW)
+        self.assertTrue(stored(self.storage, "other")[0].value == NEW)
 
     def test_commit_between_pieces(self) -> None:
         """A commit may overtake the preloading of its value."""

@@ -136,7 +136,7 @@ class SharedKeyTests(SynchronousTestCase):
         for half in narrowed(whole, places, frozenset("b")):
             half.open()
             self.addCleanup(half.close)
-            found += half.versions(stored.key)
+            found += map(half.load, half.versions(stored.key))
         return found
 
     def test_bulk_seal(self) -> None:

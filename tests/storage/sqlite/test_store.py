@@ -38,9 +38,11 @@ from twisted_kvs.core.causality import Name, make_actor
 from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.replica.state import Commit, CommitResult
+from twisted_kvs.core.unread import LONG_BYTES
+from twisted_kvs.core.versions import unread_bytes
 from twisted_kvs.storage.api import START, SnapshotLost
-from twisted_kvs.storage.sqlite import store, writing
-from twisted_kvs.storage.sqlite.queries.lookups import SMALL_VALUE_BYTES
+from twisted_kvs.storage.sqlite import writing
+from twisted_kvs.storage.sqlite.queries import outlines
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.thread import CallersThread, StoreThread
 
@@ -85,21 +87,24 @@ class DiskTests(SqliteCase):
             connection.close()
         return int(count)
 
-    def test_large_values_are_read_one_by_one(self) -> None:
-        """A query for many keys leaves out those that have a large value."""
-        large = version(A, 1, "large", value=b"1" * (SMALL_VALUE_BYTES + 1))
+    def test_long_values_are_read_one_by_one(self) -> None:
+        """A query for many keys leaves their long values unread."""
+        large = version(A, 1, "large", value=b"1" * (LONG_BYTES + 1))
         self.put(large, version(B, 1, "large"), version(A, 2, "small"))
         found = self.storage.versions_of(["large", "none", "small"])
-        self.assertEqual({k: len(v) for k, v in found.items()}, {"none": 0, "small": 1})
-        self.assertEqual(len(self.storage.versions("large")), 2)
+        self.assertEqual(
+            {key: (len(one), unread_bytes(one)) for key, one in found.items()},
+            {"large": (2, large.length), "none": (0, 0), "small": (1, 0)},
+        )
+        self.assertIn(large.value, [self.storage.load(v).value for v in found["large"]])
 
     def test_key_that_is_asked_for_twice(self) -> None:
-        """A large value is not read ahead, even if two queries would name its key."""
-        self.patch(store, "KEYS_AT_ONCE", 1)
-        self.put(version(A, 1, value=b"1" * (SMALL_VALUE_BYTES + 1)))
+        """A long value is not read ahead, even if two queries would name its key."""
+        self.patch(outlines, "KEYS_AT_ONCE", 1)
+        self.put(version(A, 1, value=b"1" * (LONG_BYTES + 1)))
         siblings = PendingSiblings(self.storage)
         siblings.prepare(["k", "k"])
-        self.assertFalse(siblings.is_in_memory("k"))
+        self.assertEqual(unread_bytes(siblings.durable("k")), LONG_BYTES + 1)
 
     def test_dropped_stage_takes_no_room(self) -> None:
         """A delta that broke off leaves no rows, be it by a crash."""
