@@ -258,7 +258,7 @@ MUTATIONS = (
         "R27",
         "an expired value is sealed before it is stable",
         "all(leq(version.upto, stable) for version in siblings)",
-        "(won.value is not None or all(leq(v.upto, stable) for v in siblings))",
+        "all(v.value is not None or leq(v.upto, stable) for v in siblings)",
         "tests.core.gc.test_compaction.SettledTests."
         "test_an_expired_value_is_sealed_only_when_it_is_stable",
     ),

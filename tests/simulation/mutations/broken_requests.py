@@ -87,7 +87,8 @@ MUTATIONS = (
         _READ_PAYLOAD,
         _READ_PAYLOAD.replace(
             "*upto",
-            "*(v.upto for v in siblings if v is visible(siblings, wall_us=wall_us))",
+            "*(v.upto for v in siblings"
+            " if v is self.antichains.values.shown(siblings, wall_us=wall_us))",
         ),
         "tests.core.replica.test_replica.ReadTests."
         "test_the_payload_names_the_losers_too",
