@@ -12,7 +12,7 @@ from tests.selection import slow
 from twisted_kvs.commands import meter
 from twisted_kvs.commands.families import lists
 from twisted_kvs.commands.sequences import row_buffer, sequence
-from twisted_kvs.core.replica import pending
+from twisted_kvs.core.replica import long_values, pending
 
 
 @slow
@@ -143,7 +143,7 @@ class OneNodeTests(OneNodeCase):
         """The memory of a search does not grow with the list."""
         # The caches of the store's values have limits of their own.
         self.patch(pending, "CACHE_BYTES_MAX", 1)
-        self.patch(pending, "LARGE_CACHE_BYTES_MAX", 1)
+        self.patch(long_values, "CACHE_BYTES_MAX", 1)
         self.setUp()
         self.ask("RPUSH", "k", *jobs("j", 100, 200_000), limit_s=9)
         tracemalloc.start()
