@@ -277,14 +277,20 @@ class ListTests(_Heals):
         """The search for conflicts does not load the keys that a delta overwrites."""
         self.start(2, k=2, delta_part_versions_max=2)
         loaded: set[str] = set()
-        prepare = PendingSiblings.prepare
+        prepare, work = PendingSiblings.prepare, conflicts.Conflicts._work_once
 
         def noting(antichains: PendingSiblings, keys: list[str]) -> None:
             loaded.update(keys)
             prepare(antichains, keys)
 
+        def working(search: conflicts.Conflicts) -> None:
+            # The merge of the delta looks up its keys, too.
+            noted = self.patch(PendingSiblings, "prepare", noting)
+            work(search)
+            noted.restore()
+
         self.patch(conflicts, "SCANNED_MAX", 2)
-        self.patch(PendingSiblings, "prepare", noting)
+        self.patch(conflicts.Conflicts, "_work_once", working)
         self.diverge("MSET a 0 b 0 c 0 d 0", "SET k 1", "SET a 1; DEL b c d; SET k 2")
         loaded.clear()
         self.cluster.advance(5)

@@ -12,6 +12,7 @@ from tests.selection import slow
 from twisted_kvs.commands import meter
 from twisted_kvs.commands.families import lists
 from twisted_kvs.commands.sequences import row_buffer, sequence
+from twisted_kvs.core import unread
 from twisted_kvs.core.replica import long_values, pending
 
 
@@ -144,6 +145,7 @@ class OneNodeTests(OneNodeCase):
         # The caches of the store's values have limits of their own.
         self.patch(pending, "CACHE_BYTES_MAX", 1)
         self.patch(long_values, "CACHE_BYTES_MAX", 1)
+        self.patch(unread, "LOADED_BYTES_MAX", 2**20)
         self.setUp()
         self.ask("RPUSH", "k", *jobs("j", 100, 200_000), limit_s=9)
         tracemalloc.start()

@@ -213,7 +213,7 @@ class FewBytesTests(ReplacedCase):
         self.assertEqual(self.waiting(), 0)
 
 
-class HoldingTests(ReplacedCase):
+class OutlineTests(ReplacedCase):
     """The replica may load a removed value until the commit's callbacks have run."""
 
     def removal(self, *keys: str) -> Commit:
@@ -242,7 +242,8 @@ class HoldingTests(ReplacedCase):
         written.callback(None)
         return self.successResultOf(loaded)
 
-    def test_removal_from_the_database(self) -> None:
+    def test_values_stay_until_the_commit_is_published(self) -> None:
+        """Until then a read shows them, although the store's thread cleans up."""
         commit = self.removal(*[one.key for one in self.old])
         self.assertEqual(self.loaded_in_callback(commit), {VALUE})
         self.assertEqual(self.storage.result.live_hash, hash_of([]))
@@ -320,7 +321,7 @@ class HoldingTests(ReplacedCase):
         self.assertTrue(self.writer.replaced.is_due)
 
 
-class OutlineTests(ReplacedCase):
+class LookupTests(ReplacedCase):
     """A lookup reads no long value."""
 
     def test_values_that_a_stage_hides(self) -> None:
