@@ -10,7 +10,7 @@ MUTATIONS = (
     Mutation(
         "R24",
         "a key counts if any of its siblings has a value",
-        "winner = visible(siblings, wall_us=max(passed, default=0))",
+        "winner = visible(siblings, wall_us=max(passed, default=0), load=load)",
         "winner = next((v for v in siblings if not v.is_over(0)), None)",
         History(
             "put node=n0; advance milliseconds=200; partition members=n0; "
@@ -258,7 +258,7 @@ MUTATIONS = (
         "R27",
         "an expired value is sealed before it is stable",
         "all(leq(version.upto, stable) for version in siblings)",
-        "(won.value is not None or all(leq(v.upto, stable) for v in siblings))",
+        "all(v.value is not None or leq(v.upto, stable) for v in siblings)",
         "tests.core.gc.test_compaction.SettledTests."
         "test_an_expired_value_is_sealed_only_when_it_is_stable",
     ),

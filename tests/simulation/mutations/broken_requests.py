@@ -87,7 +87,8 @@ MUTATIONS = (
         _READ_PAYLOAD,
         _READ_PAYLOAD.replace(
             "*upto",
-            "*(v.upto for v in siblings if v is visible(siblings, wall_us=wall_us))",
+            "*(v.upto for v in siblings"
+            " if v is self.antichains.values.shown(siblings, wall_us=wall_us))",
         ),
         "tests.core.replica.test_replica.ReadTests."
         "test_the_payload_names_the_losers_too",
@@ -435,8 +436,8 @@ MUTATIONS = (
     Mutation(
         "R23",
         "a condition is checked against what is on disk",
-        "siblings = self.antichains.outline(key)\n        return siblings_etag",
-        "siblings = self.antichains.durable(key)\n        return siblings_etag",
+        "(self.antichains.durable if durable else self.antichains.applied)",
+        "self.antichains.durable",
         "tests.requests.routing.test_policy.RaceTests.test_one_of_several_wins",
     ),
     Mutation(
