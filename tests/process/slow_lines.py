@@ -9,7 +9,7 @@ from threading import Lock, Thread
 
 from .redis_servers import Address
 
-_PIECE_BYTES = 2**16
+_PIECE_BYTES = 2**14
 
 
 class SlowLine:
@@ -17,7 +17,7 @@ class SlowLine:
 
     def __init__(self, at: Address, to: Address) -> None:
         self.bytes_per_s: float | None = None
-        self._to, self._turn = to, Lock()
+        self._to, self._turn, self._free_at = to, Lock(), 0.0
         self._listener = socket.create_server(at)
         Thread(target=self._accept, daemon=True).start()
 
@@ -44,7 +44,10 @@ class SlowLine:
             while piece := source.recv(_PIECE_BYTES):
                 if rate := self.bytes_per_s:
                     with self._turn:
-                        time.sleep(len(piece) / rate)
+                        now = time.monotonic()
+                        self._free_at = max(self._free_at, now) + len(piece) / rate
+                        wait_s = self._free_at - now
+                    time.sleep(wait_s)
                 target.sendall(piece)
         with suppress(OSError):
             target.shutdown(socket.SHUT_RDWR)

@@ -27,7 +27,8 @@ NEED_THE_TTL = set("ttl pttl expiretime pexpiretime".split())
 """These load nothing of a lone string, but must compare two renewals of it."""
 RENEW = set("expire pexpire expireat pexpireat persist".split())
 HOLD_STRINGS = set("rename renamenx copy move".split())
-"""These put a stored value into a write; the step's limit for its memory counts that."""
+HOLD_STRINGS |= set("incr decr incrby decrby incrbyfloat".split())
+"""These put a stored value into a write, which counts for the limit of their step."""
 _LATER = {"1": 4 * 10**12}
 COMMANDS = [one for one in KEY_COMMANDS.values() if one.keys is not UNNAMED]
 

@@ -42,9 +42,9 @@ class StepValues(Struct, gc=False):
             return outline
         if (version := self._kept.get(outline.dot)) is None:
             if self._kept and self._kept_bytes >= unread.LOADED_BYTES_MAX:
+                self._kept, self._kept_bytes, self.decoded = {}, 0, {}
                 if self.meter.may_be_long:
                     raise RunLong
-                self._kept, self._kept_bytes, self.decoded = {}, 0, {}
             self.meter.charge(BYTE_US * outline.length)
             version = self._kept[outline.dot] = self._state.load(outline)
             self._kept_bytes += outline.length

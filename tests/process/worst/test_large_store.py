@@ -47,10 +47,10 @@ WAIT_CPU_S_MAX = 1.0
 
 def large_writes(size: int) -> Iterator[tuple[Any, ...]]:
     """Yield writes of so many bytes: strings, hashes and lists, of up to 16 MiB."""
-    for at in range(size // (44 * MIB) + 1):
+    for at in range(size // (36 * MIB) + 1):
         yield "SET", f"large:{at}:largest", LARGEST
         yield "SET", f"large:{at}:text", LARGEST[: 2 * MIB].hex()
-        yield "HSET", f"large:{at}:field", "a", LARGEST[: (15 if at % 4 else 4) * MIB]
+        yield "HSET", f"large:{at}:field", "a", LARGEST[: 4 * MIB - 1]
         yield "RPUSH", f"large:{at}:list", *[LARGEST[:MIB]] * 4
         for number in range(8):
             yield "SET", f"large:{at}:{number}", LARGEST[:MIB]
@@ -218,7 +218,7 @@ class LargeValuesTests(LargeStoreCase):
         self.start_alone()
         keys, (node,) = self.fill(), self.nodes
         node.stop()
-        node.settings["KVS_DATA_BYTES_MAX"] = str(STORE_BYTES // 10)
+        node.settings["KVS_DATA_BYTES_MAX"] = str(16 * MIB + STORE_BYTES // 10)
         node.settings["KVS_EVICTION_POLICY"] = "allkeys-lru"
         start_all([node])
         with self.step("eviction"):
@@ -249,7 +249,9 @@ class LargeValuesTests(LargeStoreCase):
             time.sleep(30)
 
         def have_same_writes() -> bool:
-            return len({str(status(one.at)["version_vector"]) for one in self.nodes}) == 1
+            return (
+                len({str(status(one.at)["version_vector"]) for one in self.nodes}) == 1
+            )
 
         for line in lines:
             line.bytes_per_s = None

@@ -290,6 +290,15 @@ class EndTests(StreamCase):
         self.assertEqual([server.connected for server in servers], [True, False])
         self.assertEqual(self.ask(GET).status, 200)
 
+    def test_one_piece_may_use_more(self) -> None:
+        """In a small node, the line of the largest value exceeds half of the limit."""
+        servers = []
+        for client, feed in self.watchers():
+            servers.append(self.freeze(client))
+            feed.give(b"x" * (PLENTY.answers_bytes * 2 // 3))
+            self.net.flush()
+        self.assertEqual([server.connected for server in servers], [True, False])
+
     def test_an_error_does_not_look_like_the_end(self) -> None:
         """After an error, the connection closes without the last chunk."""
         for error in (Unanswered("no replica answers"), ValueError("a bug")):
