@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Any
 
 from tests.eviction.capped import CappedCase
@@ -55,7 +55,10 @@ class Loads:
     def __init__(self, node: Node) -> None:
         disk = node.storage
         assert isinstance(disk, SimulatedDisk)
-        load, self._disk = disk.load, disk
+        load = disk.load
+        self._by_turn, self._values = Counter[float](), list[bytes]()
+        self.kept = 0
+        """The most bytes that were in memory at once."""
 
         def counted(outline: Outline) -> Version:
             version = load(outline)
@@ -68,12 +71,9 @@ class Loads:
             return version
 
         vars(disk)["load"] = counted
-        self.reset()
 
     def reset(self) -> None:
-        self._by_turn, self._values = Counter[float](), list[bytes]()
-        self.kept = 0
-        """The most bytes that were in memory at once."""
+        self._by_turn, self._values, self.kept = Counter(), [], 0
 
     @property
     def total(self) -> int:
@@ -108,17 +108,18 @@ class LoadsCase(CappedCase):
         self.line = self.connect(0)
         self.loads = [Loads(self.node(at)) for at in range(2)]
 
-    def run_each(self, line: SimulatedRedisClient, commands: Iterable[Words]) -> None:
+    def run_each(self, line: SimulatedRedisClient, commands: list[Words]) -> None:
         """Run commands in a pipeline; each must succeed."""
-        count = len([line.send(*words) for words in commands])
+        for words in commands:
+            line.send(*words)
         replies = list[object]()
-        self.cluster.advance(
-            60,
-            until=lambda: bool(
-                replies.extend(line.received()) or len(replies) == count
-            ),
-        )
-        self.assertEqual(len(replies), count)
+
+        def has_all() -> bool:
+            replies.extend(line.received())
+            return len(replies) == len(commands)
+
+        self.cluster.advance(60, until=has_all)
+        self.assertEqual(len(replies), len(commands))
         self.assertEqual([r for r in replies if isinstance(r, RefusedCommand)], [])
 
     def store(self, kind: str, keys: list[str], *, siblings: bool = False) -> None:

@@ -21,13 +21,13 @@ from twisted_kvs.links.ends.store import LinkStore
 
 from .loads import FEW, KEYS, STORED, Loads, LoadsCase, Words
 
-NEED_NO_VALUE = set("exists touch type strlen watch del unlink".split())
-NEED_NO_VALUE |= set("set setex psetex setnx mset msetnx".split())
-NEED_THE_TTL = set("ttl pttl expiretime pexpiretime".split())
+NEED_NO_VALUE = {"exists", "touch", "type", "strlen", "watch", "del", "unlink"}
+NEED_NO_VALUE |= {"set", "setex", "psetex", "setnx", "mset", "msetnx"}
+NEED_THE_TTL = {"ttl", "pttl", "expiretime", "pexpiretime"}
 """These load nothing of a lone string, but must compare two renewals of it."""
-RENEW = set("expire pexpire expireat pexpireat persist".split())
-HOLD_STRINGS = set("rename renamenx copy move".split())
-HOLD_STRINGS |= set("incr decr incrby decrby incrbyfloat".split())
+RENEW = {"expire", "pexpire", "expireat", "pexpireat", "persist"}
+HOLD_STRINGS = {"rename", "renamenx", "copy", "move"}
+HOLD_STRINGS |= {"incr", "decr", "incrby", "decrby", "incrbyfloat"}
 """These put a stored value into a write, which counts for the limit of their step."""
 _LATER = {"1": 4 * 10**12}
 COMMANDS = [one for one in KEY_COMMANDS.values() if one.keys is not UNNAMED]
@@ -182,7 +182,8 @@ class WriterTests(LoadsCase):
         self.patch(evictor, "TURN_SLICES", 1)
         self.prepare("allkeys-lru", data_bytes_max=3 * KEYS * STORED)
         self.store("string", [f"new:{at}" for at in range(6 * KEYS)])
-        self.assertLess(self.line.ask("EXISTS", *self.keys, limit_s=9), KEYS // 2)
+        left: int = self.line.ask("EXISTS", *self.keys, limit_s=9)
+        self.assertLess(left, KEYS // 2)
 
     def test_catch_up(self) -> None:
         """A replica returns, and gets all tombstones in one small delta."""
@@ -198,24 +199,34 @@ class WriterTests(LoadsCase):
 
 @slow
 class SiblingStringTests(WriterTests):
+    """Each string has two renewals as siblings."""
+
     siblings = True
 
 
 @slow
 class HashTests(WriterTests):
+    """Each key is a hash with one long field."""
+
     kind = "hash"
 
 
 @slow
 class SiblingHashTests(WriterTests):
+    """Each hash has two siblings."""
+
     kind, siblings = "hash", True
 
 
 @slow
 class ListTests(WriterTests):
+    """Each key is a list with one long element."""
+
     kind = "list"
 
 
 @slow
 class SiblingListTests(WriterTests):
+    """Each list has two siblings."""
+
     kind, siblings = "list", True

@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.core.crdt.test_join import HISTORIES, KINDS, Op, Site, World, shown
+from tests.core.crdt.world import HISTORIES, KINDS, Op, Site, World, shown
 from twisted_kvs.core.causality import Actor
 from twisted_kvs.core.crdt.contents import Content, ValueKind, pack_content
 from twisted_kvs.core.replica.crdt_editor import CrdtEditor
@@ -46,6 +46,8 @@ def replacement(site: Site, seen: Antichain, value: bytes | None, now: int) -> V
 
 
 class RemainsTests(SynchronousTestCase):
+    """The values are those of ``World``: counters, hashes and sorted sets."""
+
     @settings(max_examples=2 * settings().max_examples)
     @given(KINDS, HISTORIES, HISTORIES, st.sampled_from(NEW_VALUES))
     def test_merge_with_concurrent_changes(

@@ -22,17 +22,12 @@ from tests.process.harness import (
 from tests.process.ledger import Ledger, early_settings
 
 from .case import WorstCase, number_wanted
+from .large_values import file_bytes
 
 KEYS = [f"file:{number}" for number in range(number_wanted("KVS_BIG_VALUES", 300))]
 VALUE = os.urandom(2**20 - 100).hex()
 MEMORY_BYTES_MAX = 400 * 2**20
 ERASED_S = 60 + len(KEYS)
-
-
-def file_bytes(node: NodeProcess) -> int:
-    """Return the size of a node's database and write-ahead log."""
-    files = Path(node.settings["KVS_DATA_DIR"]).glob("kvs.sqlite*")
-    return sum(file.stat().st_size for file in files)
 
 
 class AloneTests(WorstCase):

@@ -36,8 +36,7 @@ from tests.process.oracle_case import Line
 from tests.process.slow_lines import SlowLine
 
 from .case import WorstCase, number_wanted
-from .test_big_deletes import file_bytes
-from .test_small_memory import LARGEST, address_of, outcome, redis, send
+from .large_values import LARGEST, address_of, file_bytes, outcome, redis, send
 
 STORE_BYTES = number_wanted("KVS_LARGE_STORE_MB", 2000) * 10**6
 SMALL_KEYS = number_wanted("KVS_SMALL_KEYS", 1_500_000)
@@ -64,13 +63,20 @@ def loop_cpu_s(node: NodeProcess) -> float:
 
 
 def host_and_port(name: str) -> tuple[str, int]:
+    """Return the address of a node's HTTP port."""
     host, port = name.split(":")
     return host, int(port)
 
 
 class LargeStoreCase(WorstCase, CommandCase):
+    """Nodes with default settings, each in a cgroup of its own."""
+
     timeout = 4 * PATIENCE_S
     memory_bytes = 256 * MIB
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.cgroups = list[Cgroup]()
 
     def prepare(self, name: str, at: str | None = None, **settings: str) -> NodeProcess:
         host, port = address_of(name)
@@ -83,7 +89,7 @@ class LargeStoreCase(WorstCase, CommandCase):
             KVS_DATA_DIR=str(self.directory / f"store{len(self.nodes)}"),
             **settings,
         )
-        self.cgroups = {**getattr(self, "cgroups", {}), node: cgroup}
+        self.cgroups.append(cgroup)
         return node
 
     def start_alone(self, **settings: str) -> None:
@@ -106,7 +112,7 @@ class LargeStoreCase(WorstCase, CommandCase):
                     longest = max(longest, loop_cpu_s(node) - before)
             return longest
 
-        for cgroup in self.cgroups.values():
+        for cgroup in self.cgroups:
             cgroup.peak_bytes = 0
         with ThreadPoolExecutor() as pool:
             waits = pool.map(longest_wait_s, self.nodes)
@@ -114,8 +120,8 @@ class LargeStoreCase(WorstCase, CommandCase):
                 yield
             finally:
                 is_over.set()
-                self.assertFalse([c for c in self.cgroups.values() if c.kills], what)
-        wait_s, peak = max(waits), max([c.peak_bytes for c in self.cgroups.values()])
+                self.assertFalse([c for c in self.cgroups if c.kills], what)
+        wait_s, peak = max(waits), max([c.peak_bytes for c in self.cgroups])
         figures = f"{time.monotonic() - began:.0f} s, {peak // MIB} MiB"
         sys.stdout.write(f"\n{what}: {figures}, longest wait {wait_s:.2f} s")
         sys.stdout.flush()

@@ -2,52 +2,26 @@
 
 from __future__ import annotations
 
-import os
 import socket
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection, HTTPException
-from typing import Any
 
 from tests.process.asking import scrape, status
 from tests.process.cgroups import Cgroup
 from tests.process.harness import MIB, free_names, start_all, wait_serving, wait_until
-from tests.process.machines import redis_port
-from tests.process.oracle_case import Line
 from twisted_kvs.simulation.world.redis_client import encode_command
 
 from .case import WorstCase, number_wanted
+from .large_values import LARGEST, address_of, outcome, redis, send
 
 MEMORY_BYTES = number_wanted("KVS_MEMORY_MIB", 256) * MIB
-LARGEST = os.urandom(16 * MIB)
 SIZES = MIB, 4 * MIB, 8 * MIB, 16 * MIB
 CLIENTS = 40
 KEYS = [f"many:{number}" for number in range(100)]
-REFUSALS = "TRYAGAIN", "BUSY"
-
-
-def address_of(name: str) -> tuple[str, int]:
-    """Return the address of a node's Redis port."""
-    return name.split(":", maxsplit=1)[0], redis_port(name)
-
-
-def send(name: str, *commands: Sequence[Any]) -> list[Any]:
-    """Send a pipeline of Redis commands, and return the replies without their marks."""
-    pipeline = [
-        [word if isinstance(word, bytes) else str(word).encode() for word in command]
-        for command in commands
-    ]
-    with closing(Line(address_of(name))) as line:
-        replies = line.ask(pipeline)
-    return [reply[-1] for reply in replies]
-
-
-def redis(name: str, *command: Any) -> Any:
-    """Return the reply to one command; an error is a ``str``."""
-    return send(name, command)[0]
 
 
 def http(name: str, method: str, key: str, body: bytes | None = None) -> int:
@@ -66,17 +40,6 @@ def at_once(client: Callable[[int], object], rounds: int = 2) -> Counter[object]
     """Run many clients, and count their outcomes."""
     with ThreadPoolExecutor(CLIENTS) as pool:
         return Counter(pool.map(client, [*range(CLIENTS)] * rounds))
-
-
-def outcome(name: str, *command: Any) -> object:
-    """Return 200 for a reply, 503 for a refusal that a client may repeat."""
-    try:
-        reply = redis(name, *command)
-    except ConnectionError:
-        return 503
-    if not isinstance(reply, str):
-        return 200
-    return 503 if reply.startswith(REFUSALS) else reply
 
 
 class AloneTests(WorstCase):

@@ -25,7 +25,7 @@ class TextLengthTests(FilesCase):
 
     def length(self, key: str) -> int | None:
         [outline] = self.storage.versions(key)
-        return LongValues(self.storage).text_length(outline)
+        return LongValues(self.storage, 1).text_length(outline)
 
     def entries(self) -> object:
         self.storage.clean_up_idle()
