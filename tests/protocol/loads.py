@@ -8,7 +8,6 @@ from collections.abc import Callable
 from typing import Any
 
 from tests.eviction.capped import CappedCase
-from tests.memory_limits import patch_limits
 from twisted_kvs.commands import steps
 from twisted_kvs.commands.meter import BYTE_US
 from twisted_kvs.commands.node_state import open_values
@@ -89,7 +88,6 @@ class LoadsCase(CappedCase):
 
     def begin(self, policy: str = "noeviction", **tuned: Any) -> None:
         self.patch(unread, "LOADED_BYTES_MAX", 2 * SIZE)
-        patch_limits(self, former_bytes=6 * STORED)
         self.patch(listing, "READ_BYTES_MAX", SIZE)
         self.patch(long_values, "CACHE_BYTES_MAX", 1)
         self.patch(open_values, "BYTES_MAX", 1)

@@ -182,8 +182,7 @@ class WriterTests(LoadsCase):
         self.patch(evictor, "TURN_SLICES", 1)
         self.prepare("allkeys-lru", data_bytes_max=3 * KEYS * STORED)
         self.store("string", [f"new:{at}" for at in range(6 * KEYS)])
-        left: int = self.line.ask("EXISTS", *self.keys, limit_s=9)
-        self.assertLess(left, KEYS // 2)
+        self.assertIn(self.line.ask("EXISTS", *self.keys, limit_s=9), range(KEYS // 2))
 
     def test_catch_up(self) -> None:
         """A replica returns, and gets all tombstones in one small delta."""

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import json
+from collections.abc import Callable
 from itertools import repeat
 
 from tests.resp.notifications import PATTERN, told
+from tests.selection import slow
 from twisted_kvs.core.memory_limits import PLENTY
 from twisted_kvs.core.messages.losses import AskLosses
-from twisted_kvs.core.replica.operations.step_snapshot import MustRestart, StepSnapshot
+from twisted_kvs.core.replica.operations.step_snapshot import StepSnapshot
+from twisted_kvs.core.values import merges
 from twisted_kvs.requests.write import long_batches, long_writes
 
 from .loads import KEYS as COUNT
-from .loads import STORED, VALUE, LoadsCase
+from .loads import STORED, VALUE, LoadsCase, Words
 
 KEYS = [f"file:{number}" for number in range(COUNT)]
 
@@ -54,17 +58,33 @@ class ReadTests(StoredCase):
         self.assertEqual(reader.ask("GET", KEYS[-1]), VALUE.encode())
 
     def test_long_read(self) -> None:
-        """A snapshot keeps a few of the values that the store erases, and no more."""
+        """The store holds the values of a snapshot, and erases them after its end."""
         self.begin_to_delete()
         snapshot = StepSnapshot(
             self.node(0).replica, locks=False, former_bytes_max=PLENTY.former_bytes
         )
         self.disk.is_stalled = False
         self.cluster.advance(15)
-        (first,), (last,) = snapshot.siblings(KEYS[0]), snapshot.siblings(KEYS[-1])
-        self.assertEqual(snapshot.load(first).length, last.length)
-        self.assertRaises(MustRestart, snapshot.load, last)
-        self.assert_bounded()
+        self.assertEqual(self.loads[0].total, 0)
+        for key in KEYS:
+            (outline,) = snapshot.siblings(key)
+            self.assertEqual(snapshot.load(outline).value, json.dumps(VALUE).encode())
+        snapshot.release()
+        self.cluster.advance(15)
+        rows = self.disk._reader.execute("SELECT count(*) FROM replaced")
+        self.assertEqual(list(rows), [(0,)])
+
+    def test_long_read_of_a_logged_value(self) -> None:
+        """The value has no row yet that the store could hold."""
+        self.line.ask("SET", "new", VALUE)
+        replica = self.node(0).replica
+        snapshot = StepSnapshot(replica, locks=False, former_bytes_max=10**6)
+        replica.antichains.snapshots.append(snapshot)
+        (outline,) = snapshot.siblings("new")
+        self.assertIsNone(self.disk._rows.place_of(outline))
+        self.line.ask("DEL", "new")
+        self.cluster.advance(15)
+        self.assertEqual(snapshot.load(outline).value, json.dumps(VALUE).encode())
 
     def test_full_disk(self) -> None:
         """The values are whole after a rollback."""
@@ -86,6 +106,44 @@ class ReadTests(StoredCase):
         for line in self.connect(0), self.connect(1):
             line.ask("READONLY")
             self.assertEqual(line.ask("MGET", *KEYS), [VALUE.upper().encode()] * COUNT)
+
+
+class ListingTests(StoredCase):
+    """Scans read the same outlines as lookups."""
+
+    def test_values_that_only_the_log_has(self) -> None:
+        """An export took such a hash, or the head of such a list, for a string."""
+        self.line.ask("HSET", "hash", "field", VALUE)
+        [(_, (listed,))] = self.disk.listed("hash")
+        self.assertIsNone(self.disk._rows.place_of(listed))
+        self.assertTrue(merges(listed.value))
+
+
+@slow
+class HistoryTests(LoadsCase):
+    """Hashes whose history is most of their size."""
+
+    def overwrite(self, fill: Callable[[str], Words]) -> None:
+        self.begin()
+        keys = [f"hash:{number}" for number in range(300)]
+        self.run_each(self.line, [fill(key) for key in keys])
+        self.cluster.advance(6)
+        self.assertGreater(
+            self.node(0).replica.antichains.durable(keys[0])[0].length, 8192
+        )
+        self.run_each(self.line, [("SET", key, "new") for key in keys])
+        self.assertEqual(self.line.ask("MGET", *keys, limit_s=30), [b"new"] * len(keys))
+
+    def test_fields_with_ttls(self) -> None:
+        pairs = [word for at in range(120) for word in (f"session:{at:020}", "v")]
+        self.overwrite(lambda key: ("HSETEX", key, "EX", 9999, "FIELDS", 120, *pairs))
+
+    def test_counters(self) -> None:
+        """The remains of these hashes are as large as their values."""
+        script = (
+            "for at = 1, 120 do redis.call('HINCRBY', KEYS[1], ARGV[1] .. at, 1) end"
+        )
+        self.overwrite(lambda key: ("EVAL", script, 1, key, "page:/a/long/path/"))
 
 
 class RenewalTests(StoredCase):

@@ -55,6 +55,7 @@ class Unread:
 
     def startswith(self, prefix: bytes | tuple[bytes, ...]) -> bool:
         """Return whether the value begins with a short prefix, such as its kind."""
+        assert self.start, "the row was erased before its start was read"
         return self.start.startswith(prefix)
 
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 
 from twisted_kvs.core.causality import Dot, VersionVector, covers
-from twisted_kvs.core.replica.reader import Change
+from twisted_kvs.core.replica.reader import Change, VersionReader
 from twisted_kvs.core.unread import START_BYTES, Unread
 from twisted_kvs.core.versions import Antichain, Outline, Outlines, Version, outline_of
 
 State = dict[str, Antichain]
 
 
-class Disk:
+class Disk(VersionReader):
     """What is durable, and stages that are not valid yet."""
 
     def __init__(self) -> None:
@@ -30,9 +30,6 @@ class Disk:
         states = self.state, self.written or {}, *self.stages.values()
         found = [one for state in states for one in state.get(outline.key, ())]
         return next(one for one in found if one.dot == outline.dot)
-
-    def text_length(self, outline: Outline) -> int | None:
-        return None
 
     def hides_readable(self, wall_us: int) -> bool:
         return False

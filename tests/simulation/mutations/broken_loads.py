@@ -74,15 +74,8 @@ MUTATIONS = (
     ),
     Mutation(
         "R64",
-        "a snapshot loads all values that a commit removes",
-        "                self._loaded_bytes += size\n",
-        "",
-        _UNREAD + "ReadTests.test_long_read",
-    ),
-    Mutation(
-        "R64",
-        "a snapshot keeps no value that the store erases",
-        "                before = self._present.values.whole(before)\n",
+        "the store erases a value that a snapshot shows",
+        "        self._writer.replaced.hold_for(holder, dot)\n",
         "",
         _UNREAD + "ReadTests.test_long_read",
     ),

@@ -10,7 +10,7 @@ Rule: R64, bounded transactions.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from typing import TypeAlias, cast
 
 from msgspec.structs import replace
@@ -20,6 +20,7 @@ from twisted_kvs.core.causality import Dot
 from twisted_kvs.core.crdt.contents import has_field_ttls
 from twisted_kvs.core.crdt.field_ttls import key_expiry
 from twisted_kvs.core.lru_cache import LruCache
+from twisted_kvs.core.memory_limits import PLENTY, MemoryLimits
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.core.unread import Unread
 from twisted_kvs.core.values import STORED_BYTES_MAX, VALUE_BYTES_MAX, content_length
@@ -40,8 +41,6 @@ from .remains import needs_loading, remains_of
 CACHE_BYTES_MAX = 2 * (VALUE_BYTES_MAX + MIB)
 """Room for two values of the largest size: to load one takes 25 ms."""
 assert CACHE_BYTES_MAX > 2 * STORED_BYTES_MAX
-REMAINS_BYTES_MAX = 8 * MIB
-"""Room for the remains of about 4,000 keys: those of eight batches of writes."""
 _VERSION_BYTES = 500
 """Approximate memory of a cached version without its value."""
 _SiblingsId: TypeAlias = tuple[tuple[Dot, bool], ...]
@@ -51,14 +50,19 @@ _SiblingsId: TypeAlias = tuple[tuple[Dot, bool], ...]
 class LongValues:
     """Loads the values of outlines, and caches those that were used lately."""
 
-    def __init__(self, reader: VersionReader, cache_bytes: int) -> None:
+    def __init__(
+        self, reader: VersionReader, cache_bytes: int, memory: MemoryLimits = PLENTY
+    ) -> None:
         self._reader = reader
         self._cache = LruCache[Dot, Version](
             cache_bytes, size=lambda _, one: _size((one,))
         )
         self._remains = LruCache[_SiblingsId, Antichain](
-            REMAINS_BYTES_MAX, size=lambda _, siblings: _size(siblings)
+            memory.commit_bytes, size=lambda _, siblings: _size(siblings)
         )
+        self.remains_bytes_max = memory.commit_bytes // 2 - MIB
+        """The limit for one request, so that the cache surely keeps all its remains.
+        Most have a few hundred bytes; those of a hash of counters up to 30 kB."""
         self.loaded_bytes = 0
         """The bytes of all values that ``load`` has read from the store."""
 
@@ -108,6 +112,21 @@ class LongValues:
         length = content_length(outline.value)
         return self._reader.text_length(outline) if length is None else length
 
+    # For snapshots.
+
+    def hold(self, holder: Hashable, siblings: Outlines) -> Outlines:
+        """Return siblings whose values can be loaded until ``release``."""
+        hold = self._reader.hold
+        return tuple(
+            [
+                one if isinstance(one, Version) or hold(holder, one) else self.load(one)
+                for one in siblings
+            ]
+        )
+
+    def release(self, holder: Hashable) -> None:
+        self._reader.release(holder)
+
     # For writes that replace a whole value.
 
     def remains(self, siblings: Outlines, load: Load | None = None) -> Antichain:
@@ -138,9 +157,12 @@ class LongValues:
                 self._cache.put(one.dot, one)
         return without_long_values(siblings)
 
-    def forget(self, version: Outline) -> None:
-        """Free the cached value of a version that a commit has removed."""
-        self._cache.pop(version.dot)
+    def forget(self, old: Outlines, new: Outlines) -> None:
+        """Free what is cached of the versions that a commit has removed."""
+        for one in old:
+            if not isinstance(one, Version) and one not in new:
+                self._cache.pop(one.dot)
+                self._remains.pop(_id_of(old))
 
     def clear(self) -> None:
         self._cache.clear()

@@ -26,7 +26,7 @@ from msgspec.structs import replace
 
 from twisted_kvs.core.crdt.cells import TAG_BYTES, pack_cell, unpack_cell
 from twisted_kvs.core.crdt.contents import is_paged
-from twisted_kvs.core.crdt.state import State
+from twisted_kvs.core.crdt.state import State, needs_tombstone
 from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.values import merges
 from twisted_kvs.core.versions import (
@@ -89,20 +89,29 @@ def _without_contents(won: Outline, load: Load) -> Version:
 
 def _drop_contents(state: State) -> None:
     """
-    Drop all items that leave nothing behind when they are removed.  One item stays, so
-    that the value still exists.
+    Drop all items that leave nothing behind when they are removed.  A few stay, so that
+    the value still exists, and its first and last field expire as before.
     """
     # The tags tell whether a repeated request removes what it has added itself.
     needs_tags = bool(state.history.pushes) and state.kind.is_collection
+    expiries = state.expiries()
+    first, last = (
+        end(expiries, key=expiries.__getitem__, default=b"") for end in (min, max)
+    )
+    ends = (
+        first,
+        last,
+        next((name for name in state.marks if name not in expiries), b""),
+    )
     marks: dict[bytes, bytes] = {}
     for name, mark in state.marks.items():
-        has_shares = False
-        if len(mark) > TAG_BYTES:
+        is_cell, has_shares = len(mark) > TAG_BYTES, False
+        if not (needs_tags or name in ends or (is_cell and needs_tombstone(mark))):
+            continue
+        if is_cell:
             cell = unpack_cell(mark)
             cell.entries = [one[:TAG_BYTES] + _NO_CONTENT for one in cell.entries]
             mark, has_shares = pack_cell(cell), bool(cell.shares)
-        elif marks and not needs_tags:
-            continue
         is_kept = has_shares or len(name) <= _NAME_BYTES_MAX
         marks[name if is_kept else hashlib.sha256(name).digest()] = mark
     state.items, state.marks = dict.fromkeys(marks, _NO_CONTENT), marks

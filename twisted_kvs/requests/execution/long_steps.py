@@ -235,6 +235,7 @@ class LongStep(Slices):
             running.remove(self)
             self._steps.all_running.remove(self)
             snapshots.remove(self.snapshot)
+            self.snapshot.release()
             self._lua.take_back()
             for waiter in self.end_waiters:
                 waiter.callback(None)

@@ -25,7 +25,6 @@ from twisted_kvs.core import unread
 from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.pages.tree import NotReady
-from twisted_kvs.core.replica.long_values import REMAINS_BYTES_MAX
 from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.values import merges
 from twisted_kvs.core.versions import has_crdt, needs_values, unread_bytes
@@ -59,8 +58,8 @@ def load_replaced(antichains: PendingSiblings, writes: Sequence[Write]) -> None:
             )
         loaded_bytes += cost
         kept_bytes += sum([one.length for one in values.remains(siblings)])
-        if kept_bytes > REMAINS_BYTES_MAX // 4 and len(writes) > 1:
+        if kept_bytes > values.remains_bytes_max and len(writes) > 1:
             raise TooLarge(
-                "the values that this batch replaces have too much history; write "
+                "the values that this batch replaces have too many counters; write "
                 "fewer keys at once"
             )

@@ -21,9 +21,8 @@ Plain HTTP writes, replication and compaction wait for no lock.  If they change 
 key, as above, the snapshot stops advancing.  The step is then like a replica in a
 partition: its writes are concurrent with these changes.
 
-The store erases a long value soon after it is replaced, so the snapshot loads it first,
-up to ``LOADED_BYTES_MAX`` between two slices.  If the step needs a value beyond these,
-it begins again.  Most steps do not: ``KEYS`` and ``DEL`` read no long values.
+The former siblings are outlines.  The store holds their long values on disk until the
+snapshot advances or ends.
 
 ``requests/execution/long_steps.py`` makes one snapshot for each long step.
 ``PendingSiblings`` reports each change of a key to ``changing``.
@@ -42,7 +41,6 @@ from itertools import islice
 
 from sortedcontainers import SortedDict
 
-from twisted_kvs.core import unread
 from twisted_kvs.core.keys.rows import ROWS, head_of, is_internal, rows_of
 from twisted_kvs.core.pages.tree import RowIndex
 from twisted_kvs.core.replica.pending import (
@@ -53,7 +51,7 @@ from twisted_kvs.core.replica.pending import (
     valued,
 )
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.core.versions import Outline, Outlines, Version, unread_bytes
+from twisted_kvs.core.versions import Outline, Outlines, Version
 
 
 class MustRestart(Exception):
@@ -110,15 +108,19 @@ class StepSnapshot:
         """
         Advance to the present if possible; call this before each slice of the step.
         """
-        self._loaded_bytes = 0
         if self.locks and not (self.is_behind or self.is_fixed or self._stages):
             self._advance()
 
     def _advance(self) -> None:
         self.frontier, self.had_all = self._replica.applied, self._replica.has_all()
-        self._former.clear()
-        self.former_bytes = self._loaded_bytes = 0
+        self.release()
         self._written_by_steps.clear()
+
+    def release(self) -> None:
+        """Drop the former siblings; call this at the end of the step."""
+        self._former.clear()
+        self.former_bytes = 0
+        self._present.values.release(self)
 
     # Reads.
 
@@ -134,15 +136,16 @@ class StepSnapshot:
         """
         Return a sibling with its value, also if the step has paused since its lookup.
 
-        :raises MustRestart: if the value is erased, and the snapshot has not kept it.
+        :raises MustRestart: if the snapshot has advanced past that sibling.
         """
         if isinstance(outline, Version):
             return outline
         key, present = outline.key, self._present
-        for one in self._former.get(key, ()):
-            if one.dot == outline.dot and isinstance(one, Version):
-                return one
-        for one in *present.applied(key), *present.durable(key):
+        for one in (
+            *self._former.get(key, ()),
+            *present.applied(key),
+            *present.durable(key),
+        ):
             if one.dot == outline.dot:
                 return present.values.load(one if isinstance(one, Version) else outline)
         raise MustRestart
@@ -233,12 +236,7 @@ class StepSnapshot:
         self.is_behind = self.is_behind or self.holds(key)
         if self.is_void or key in self._former:
             return
-        # A step that locks will advance to the present, unless it is behind.
-        if (size := unread_bytes(before)) and (self.is_behind or not self.locks):
-            has_room = self.former_bytes + size <= self._former_bytes_max // 2
-            if has_room and self._loaded_bytes <= unread.LOADED_BYTES_MAX:
-                self._loaded_bytes += size
-                before = self._present.values.whole(before)
+        before = self._present.values.hold(self, before)
         self._former[key] = before
         self.former_bytes += size_of(key, before)
         self.is_void = self.former_bytes > self._former_bytes_max

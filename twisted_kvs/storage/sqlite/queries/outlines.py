@@ -116,6 +116,8 @@ class RowReader:
     def _unread(self, dot: int, long: int) -> Unread:
         """:param long: what stands for the value in a ``FoundRow``."""
         connection = self._connection
+        if logged := connection.logged_row(dot):  # A listing has found it there.
+            return Unread(len(logged[VALUE]), logged[VALUE][:START_BYTES])
         if long < 0:
             place, length = ("version", "value", dot), -long
         else:
@@ -144,6 +146,11 @@ class RowReader:
         version = self._actors.unpack(outline.key, columns, connection)
         # Compaction may have dropped the past, in memory or on disk.
         return replace(version, past=outline.past)
+
+    def place_of(self, outline: Outline) -> int | None:
+        """Return the primary key of a version's row; None if only the log has it."""
+        dot = self._actors.stored_dot(outline.dot)
+        return None if self._connection.logged_row(dot) else dot
 
     def text_length(self, outline: Outline) -> int | None:
         """Return the length of an unread text without its escapes, if it is known."""

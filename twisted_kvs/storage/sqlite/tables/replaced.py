@@ -14,7 +14,7 @@ earlier process has left.
 
 The replica may still load such a value: reads show it until the commit is published.
 So the rows that a commit removes are *held*, and not erased, until its callbacks have
-run.
+run.  The snapshot of a long step holds the rows that it shows in the same way.
 
 Invariant: a row whose dot is in ``replaced`` is not stored.  Each query of ``version``
 has the condition ``NOT_REPLACED``, unless such a row cannot change its result.
@@ -26,7 +26,7 @@ Rule: R64, bounded transactions.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from contextlib import closing, contextmanager
 
 import apsw
@@ -70,8 +70,8 @@ class ReplacedRows:
         """
         self._connection, self._execute = connection, connection.execute
         self._count_bytes, self._is_urgent = count, is_urgent
-        self._held: dict[int, set[int]] = {}
-        """The held dots, by the number of their commit.  Two threads change this."""
+        self._held: dict[Hashable, set[int]] = {}
+        """The held dots, by snapshot or commit number.  Two threads change this."""
         self._holding = set[int]()
         self._erases_all = False
         self.look()
@@ -101,9 +101,13 @@ class ReplacedRows:
         """Keep the rows that the current commit removes, if they are long."""
         self._holding.update(dots)
 
-    def release(self, commit: int) -> None:
-        """Allow the rows of a commit to be erased; any thread may call this."""
-        self._held.pop(commit, None)
+    def hold_for(self, holder: Hashable, dot: int) -> None:
+        """Keep a row that is stored or held; the reading thread calls this."""
+        self._held.setdefault(holder, set()).add(dot)
+
+    def release(self, holder: Hashable) -> bool:
+        """Allow the rows of a holder to be erased; return whether it had any."""
+        return bool(self._held.pop(holder, None))
 
     def erase_all_soon(self) -> None:
         """Let rows be due until none is left, however few they are."""
@@ -138,11 +142,10 @@ class ReplacedRows:
         dots, erased, held = list[int](), 0, list(self._held.values())
         with closing(self._execute(_SIZES)) as rows:
             for dot, length, _ in rows:
-                if not any(dot in of_commit for of_commit in held):
+                if not any(dot in of_holder for of_holder in held):
                     dots.append(dot)
-                    if (erased := erased + length) >= size or len(
-                        dots
-                    ) == _ROWS_AT_ONCE:
+                    erased += length
+                    if erased >= size or len(dots) == _ROWS_AT_ONCE:
                         break
             else:
                 self._erases_all = False
