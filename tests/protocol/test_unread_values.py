@@ -143,7 +143,9 @@ class HistoryTests(LoadsCase):
         script = (
             "for at = 1, 120 do redis.call('HINCRBY', KEYS[1], ARGV[1] .. at, 1) end"
         )
-        self.overwrite(lambda key: ("EVAL", script, 1, key, "page:/a/long/path/"))
+        self.overwrite(
+            lambda key: ("EVAL", script, 1, key, "page:/a/rather/long/path/of/a/page/")
+        )
 
 
 class RenewalTests(StoredCase):
