@@ -551,10 +551,12 @@ def overload(session: nox.Session) -> None:
     """Overload nodes, fill and fail their disks; needs root and a quiet machine."""
     modules = (
         *("test_overload", "test_big_deletes", "test_small_memory"),
+        "test_large_store.LargeValuesTests",
         *("test_full_disk", "test_file_systems", "test_failed_write"),
     )
     paths = [f"tests.process.worst.{module}" for module in modules]
-    run_tests(session, "env", "KVS_WORST_TESTS=1", TIMED, PYTHON, *TRIAL, *paths)
+    switch = ("env", "KVS_WORST_TESTS=1", "KVS_LARGE_STORE_MB=500", TIMED)
+    run_tests(session, *switch, PYTHON, *TRIAL, *paths)
 
 
 @with_tools
