@@ -20,6 +20,8 @@ from .redis import primary_first
 from .report import Row, row, shown
 
 ADD_S = 60.0
+LONG_SET, LONG_KEYS = f"SET long:{KEY} {'v' * 20_000}", 500
+"""It overwrites values that a lookup leaves unread."""
 REQUESTS: dict[str, Callable[[str, str], bytes] | str] = {
     "HTTP GET": get,
     "Redis GET": REDIS_GET,
@@ -29,6 +31,7 @@ REQUESTS: dict[str, Callable[[str, str], bytes] | str] = {
     "Redis SET EX": f"{REDIS_SET} EX 600",
     "Redis INCR": f"INCR count:{KEY}",
     "Redis HSET": HSET,
+    "Redis SET of 20 kB": LONG_SET,
 }
 """Reads come first: the work that writes leave behind would count for them."""
 HOPS = {
@@ -75,6 +78,8 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
         order = Order([ours], request, plan.seconds)
         if request in (HGET, HSET):
             order = replace(order, keys=KEYS)
+        elif request == LONG_SET:
+            order = replace(order, keys=LONG_KEYS)
         reference = replace(order, servers=[theirs])
         yield side_by_side(order, reference, plan.checkout.name, plan.turns).cpu(
             f"against.{what.lower().replace(' ', '_')}", f"{what}, 32 connections"

@@ -94,6 +94,8 @@ class LongValues:
 
     def shown(self, siblings: Outlines, *, wall_us: int = 0) -> Version | None:
         """Return the version that a read shows, with its value; see ``visible``."""
+        if len(siblings) == 1 and isinstance(lone := siblings[0], Version):
+            return None if lone.is_over(wall_us) else lone
         won = visible(siblings, wall_us=wall_us, load=self.load)
         return won if won is None or isinstance(won, Version) else self.load(won)
 

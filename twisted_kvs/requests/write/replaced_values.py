@@ -58,7 +58,7 @@ def load_replaced(antichains: PendingSiblings, writes: Sequence[Write]) -> None:
             )
         loaded_bytes += cost
         kept_bytes += sum([one.length for one in values.remains(siblings)])
-        if kept_bytes > values.remains_bytes_max and len(writes) > 1:
+        if kept_bytes > values.remains_bytes_max:
             raise TooLarge(
                 "the values that this batch replaces have too many counters; write "
                 "fewer keys at once"

@@ -26,8 +26,8 @@ Rule: R64, bounded transactions.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Hashable, Sequence
+from contextlib import closing
 
 import apsw
 import msgspec
@@ -88,14 +88,9 @@ class ReplacedRows:
         self._are_many = size >= DUE_BYTES or count == _ROWS_AT_ONCE
         self._erases_all &= self._any
 
-    @contextmanager
-    def holding(self, commit: int) -> Iterator[None]:
+    def begin_commit(self, commit: int) -> None:
         """Let ``hold`` keep rows for a commit, until its ``release``."""
         self._holding = self._held[commit] = set()
-        try:
-            yield
-        finally:
-            self._holding = set()
 
     def hold(self, dots: Sequence[int]) -> None:
         """Keep the rows that the current commit removes, if they are long."""
@@ -116,8 +111,11 @@ class ReplacedRows:
     @property
     def is_due(self) -> bool:
         """Whether rows should be erased now, in a transaction of their own."""
-        is_worth_it = self._are_many or self._erases_all or self._is_urgent()
-        return self._any and is_worth_it and not any(list(self._held.values()))
+        return (
+            self._any
+            and (self._are_many or self._erases_all or self._is_urgent())
+            and not any(list(self._held.values()))
+        )
 
     def remove(self, dots: Sequence[int], *, holds: bool = False) -> None:
         """
