@@ -487,7 +487,7 @@ class Words(SynchronousTestCase):
             start_lines(options.configuration, listen="tcp:80"),
             (
                 f"node 10.0.0.1:80 listens on 0.0.0.0:80; release: {RELEASE}; "
-                f"data directory: /data; K: 3; VIEW: {view}",
+                f"data directory: /data; memory: 4096 MiB; K: 3; VIEW: {view}",
                 "to see the cluster and its keys, open http://10.0.0.1:80/ui in a "
                 "browser; for Redis clients, start the node with --redis-listen 6379",
             ),

@@ -2,7 +2,7 @@
 Real nodes in a cgroup work on a store that is many times their memory (R64).
 
 No node is killed, and no client waits for a second of a node's CPU time.  Each step
-prints its time and the node's peak memory; ``docs/reference/performance.md`` has those
+prints its time and the node's peak memory; ``docs/operations/deployment.md`` has those
 of ``ManyKeysTests``.
 """
 

@@ -38,7 +38,7 @@ class WrongAnswerTests(ExcuseCase):
         The checker reports a delete that finds nothing although the node has a value.
         """
         self.patch(Deletes, "is_blind", lambda *_: False)  # It writes no tombstone.
-        self.patch(replica, "visible", lambda *_, **__: None)
+        self.patch(replica, "visible_value", lambda *_, **__: None)
         with self.caught("sessions", "a delete has found nothing"):
             self.clients.delete(0, 0, 0)
 
