@@ -8,6 +8,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+from tests.process.asking import status
 from tests.process.harness import (
     MIB,
     NodeProcess,
@@ -55,3 +56,9 @@ def file_bytes(node: NodeProcess) -> int:
     """Return the size of a node's database and write-ahead log."""
     files = Path(node.settings["KVS_DATA_DIR"]).glob("kvs.sqlite*")
     return sum(file.stat().st_size for file in files)
+
+
+def have_same_writes(names: Sequence[str]) -> bool:
+    """Return whether the nodes at these addresses have equal version vectors."""
+    first, *others = [status(name)["version_vector"] for name in names]
+    return all(one == first for one in others)

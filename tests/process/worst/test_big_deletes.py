@@ -11,7 +11,6 @@ from contextlib import contextmanager
 from pathlib import Path
 from threading import Event
 
-from tests.process.asking import status
 from tests.process.harness import (
     NodeProcess,
     free_names,
@@ -22,7 +21,7 @@ from tests.process.harness import (
 from tests.process.ledger import Ledger, early_settings
 
 from .case import WorstCase, number_wanted
-from .large_values import file_bytes
+from .large_values import file_bytes, have_same_writes
 
 KEYS = [f"file:{number}" for number in range(number_wanted("KVS_BIG_VALUES", 300))]
 VALUE = os.urandom(2**20 - 100).hex()
@@ -57,10 +56,7 @@ class AloneTests(WorstCase):
     def store_values(self, options: str = "") -> None:
         for key in KEYS:
             self.assertEqual(self.client.ask(f"SET {key} {VALUE} {options}"), [b"OK"])
-        wait_until("all replicas have the values", self.have_same_writes)
-
-    def have_same_writes(self) -> bool:
-        return len({str(status(one)["version_vector"]) for one in self.names}) == 1
+        wait_until("all replicas have the values", lambda: have_same_writes(self.names))
 
     @contextmanager
     def other_client(self, name: str, command: str) -> Iterator[None]:

@@ -36,7 +36,15 @@ from tests.process.oracle_case import Line
 from tests.process.slow_lines import SlowLine
 
 from .case import WorstCase, number_wanted
-from .large_values import LARGEST, address_of, file_bytes, outcome, redis, send
+from .large_values import (
+    LARGEST,
+    address_of,
+    file_bytes,
+    have_same_writes,
+    outcome,
+    redis,
+    send,
+)
 
 STORE_BYTES = number_wanted("KVS_LARGE_STORE_MB", 2000) * 10**6
 SMALL_KEYS = number_wanted("KVS_SMALL_KEYS", 1_500_000)
@@ -254,15 +262,11 @@ class LargeValuesTests(LargeStoreCase):
             self.write(large_writes(STORE_BYTES // 20))
             time.sleep(30)
 
-        def have_same_writes() -> bool:
-            return (
-                len({str(status(one.at)["version_vector"]) for one in self.nodes}) == 1
-            )
-
         for line in lines:
             line.bytes_per_s = None
         with self.step("catching up"):
-            wait_until("both have all values", have_same_writes, PATIENCE_S)
+            both = first_at, second_at
+            wait_until("equal replicas", lambda: have_same_writes(both), PATIENCE_S)
 
 
 class ManyKeysTests(LargeStoreCase):

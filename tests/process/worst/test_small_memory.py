@@ -16,7 +16,7 @@ from tests.process.harness import MIB, free_names, start_all, wait_serving, wait
 from twisted_kvs.simulation.world.redis_client import encode_command
 
 from .case import WorstCase, number_wanted
-from .large_values import LARGEST, address_of, outcome, redis, send
+from .large_values import LARGEST, address_of, have_same_writes, outcome, redis, send
 
 MEMORY_BYTES = number_wanted("KVS_MEMORY_MIB", 256) * MIB
 SIZES = MIB, 4 * MIB, 8 * MIB, 16 * MIB
@@ -88,10 +88,7 @@ class AloneTests(WorstCase):
         wait_until("a SET", lambda: outcome(name or self.name, *command) == 200)
 
     def wait_for_replicas(self) -> None:
-        def have_same_writes() -> bool:
-            return len({str(status(one)["version_vector"]) for one in self.names}) == 1
-
-        wait_until("all replicas have the values", have_same_writes)
+        wait_until("all replicas have the values", lambda: have_same_writes(self.names))
 
     def assert_served(self, outcomes: Counter[object]) -> None:
         self.assertLessEqual(set(outcomes), {200, 201, 503, 504}, outcomes)
