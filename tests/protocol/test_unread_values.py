@@ -65,14 +65,16 @@ class ReadTests(StoredCase):
         )
         self.disk.is_stalled = False
         self.cluster.advance(15)
-        self.assertEqual(self.loads[0].total, 0)
+        self.assertEqual((self.unerased_count(), self.loads[0].total), (COUNT, 0))
         for key in KEYS:
             (outline,) = snapshot.siblings(key)
             self.assertEqual(snapshot.load(outline).value, json.dumps(VALUE).encode())
         snapshot.release()
         self.cluster.advance(15)
-        rows = self.disk._reader.execute("SELECT count(*) FROM replaced")
-        self.assertEqual(list(rows), [(0,)])
+        self.assertEqual(self.unerased_count(), 0)
+
+    def unerased_count(self) -> object:
+        return self.disk._reader.execute("SELECT count(*) FROM replaced").get
 
     def test_long_read_of_a_logged_value(self) -> None:
         """The value has no row yet that the store could hold."""
