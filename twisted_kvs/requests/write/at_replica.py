@@ -72,11 +72,12 @@ class ReplicaWrites:
                 return await self._long_writes.execute(request)
             except NotReady as error:
                 is_loading = isinstance(error, LoadsReplaced) and began < loads_until
-                if is_loading and not request.is_forwarded:
-                    # The request is making progress, so this time does not count.
-                    took_s = runtime.now() - began + LOCK_RETRY_S
-                    request = replace(request, deadline=request.deadline + took_s)
-                if runtime.now() + LOCK_RETRY_S > request.starts_by:
+                is_loading &= not request.is_forwarded
+                if not is_loading and runtime.now() + LOCK_RETRY_S > request.starts_by:
                     raise
             await deferLater(runtime.clock, LOCK_RETRY_S)
+            if is_loading:
+                # The request is making progress, so this time does not count.
+                took_s = runtime.now() - began
+                request = replace(request, deadline=request.deadline + took_s)
             request.check_client()
