@@ -59,7 +59,7 @@ class RemainsTests(SynchronousTestCase):
             replacement(site, seen, value, now)
             for seen in (site.siblings, remains(site.siblings))
         ]
-        # Nobody may forget history while a write is on its way.
+        # No replica may forget history while a write is on its way.
         world.run([op for op in after if op[0] not in ("settle", "calm")])
         for other in world.sites:
             won = [winner(maximal((*other.siblings, one))) for one in pair]

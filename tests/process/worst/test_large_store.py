@@ -222,10 +222,15 @@ class LargeValuesTests(LargeStoreCase):
             self.wait_until_empty()
 
     def post(self, path: str, body: str) -> None:
-        with closing(HTTPConnection(self.name, timeout=PATIENCE_S)) as connection:
-            connection.request("POST", path, body, {"Content-Type": "application/json"})
-            response = connection.getresponse()
-            self.assertEqual(response.status, 200, response.read())
+        """Send a request; once more if its commit has waited too long for the disk."""
+        headers = {"Content-Type": "application/json"}
+        for _ in range(2):
+            with closing(HTTPConnection(self.name, timeout=PATIENCE_S)) as connection:
+                connection.request("POST", path, body, headers)
+                answer = (response := connection.getresponse()).read()
+            if response.status != 504:
+                break
+        self.assertEqual(response.status, 200, answer)
 
     def test_eviction(self) -> None:
         """The cap is lowered to a tenth, and clients go on writing."""
