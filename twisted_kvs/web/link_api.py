@@ -20,6 +20,8 @@ from twisted_kvs.metrics import Kind, Metric
 
 from .api import Answer, Stream
 from .app import answers, app
+from .bulk.hooks import LoadHook
+from .bulk.target import NodeTarget
 from .messages.bodies import Success, to_json
 from .messages.parsing import parse_query
 from .port.request import HttpRequest, Right
@@ -78,6 +80,9 @@ class LinksApi(Protocol):
 
     async def remove(self, asked: LinkRemoval) -> ChangedLinks:
         """Remove shops, and delete some of their keys if that is asked for."""
+
+    def load_hook(self, target: NodeTarget, only_new: bool, import_id: str) -> LoadHook:
+        """Return what keeps one bulk load from disturbing the links."""
 
     def metrics(self, *, shows_names: bool) -> Iterator[Metric]:
         """

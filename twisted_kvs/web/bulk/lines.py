@@ -13,7 +13,7 @@ from __future__ import annotations
 import re
 from codecs import BOM_UTF8
 from collections.abc import Iterator, Mapping
-from typing import Annotated, Literal, NamedTuple
+from typing import Annotated, NamedTuple
 
 import msgspec
 
@@ -79,22 +79,6 @@ class KeyVersions(NamedTuple):
     hidden: tuple[Hidden, ...]
     etag: bytes
     """As JSON; empty if no cluster has stored the value."""
-
-
-class BulkCheckpoint(msgspec.Struct, frozen=True):
-    """The fields of a ``checkpoint`` line that a restore needs."""
-
-    type: str = ""
-    live: bool = False
-    """Whether a backup ends here."""
-    incremental: bool = False
-    """Whether an incremental backup begins here."""
-    links: Literal["", "pause", "unpause"] = ""
-    unsettled: str = ""
-    """
-    With ``pause``: the key of a queue's record, if the link has moved elements while
-    the backup saved the queue's list.  The list and the record may then disagree.
-    """
 
 
 _LINE = msgspec.json.Decoder(BulkLine)
@@ -179,19 +163,6 @@ def parse_line(
     write = _write_of(key, item, None if item.etag else value_bytes_max)
     hidden = _hidden_of(item, write) if item.hidden else ()
     return KeyVersions(write, hidden, bytes(item.etag))
-
-
-def parse_checkpoint(text: bytes) -> BulkCheckpoint | None:
-    """Parse a line that ``parse_line`` has skipped; None if it is no checkpoint."""
-    try:
-        line = msgspec.json.decode(
-            text.removeprefix(BOM_UTF8).strip() or b"{}", type=BulkCheckpoint
-        )
-    except msgspec.DecodeError as error:
-        if b'"links"' in text:
-            raise BadRequest(str(error)) from None
-        return None
-    return line if line.type == "checkpoint" else None
 
 
 def _write_of(key: str, item: KeyWrite, value_bytes_max: int | None) -> Write:

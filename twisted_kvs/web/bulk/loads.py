@@ -18,9 +18,8 @@ from __future__ import annotations
 
 import secrets
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from functools import partial
 
 import msgspec
 from attrs import define
@@ -51,14 +50,13 @@ from twisted_kvs.web.api import Answer, error_answer
 from twisted_kvs.web.messages.bodies import Loaded, to_json
 from twisted_kvs.web.port.incoming import IncomingBody
 
+from .hooks import LoadHook, Work
 from .lines import (
     LINE_BYTES_MAX,
     LineSplitter,
     check_line_nesting,
-    parse_checkpoint,
     parse_line,
 )
-from .restores import Restore
 from .target import LoadTarget
 from .window import LoadBatch, LoadedValue, LoadLine, LoadWindow
 
@@ -74,7 +72,6 @@ RETRY_WAIT_MAX_S = 1.0
 SILENCE_S = 1.0
 """A restore has finished if its client is silent for so long after the end of a backup.
 A client that has a further backup sends it sooner."""
-_PAUSED = "Links stay paused until you import all of it again, or run: kvs link unpause"
 _RETRIED_STATUSES = frozenset({503, 504})
 """Statuses after which a batch is retried: nothing was written, or a replica recognizes
 the batch by its idempotency key."""
@@ -100,8 +97,8 @@ class Load:
     _client_left: Callable[[], bool]
     _long_line_lock: DeferredLock
     """Shared by all loads of this node; held while a load has a long line."""
-    _restore: Restore | None
-    """None in a cluster with groups, which cannot have links."""
+    _hook: LoadHook | None
+    """None if the node's keys have no owner."""
     _read_cap: Callable[[], CapUsage] | None = None
     """Given for the loads of an import, whose token may not allow ``/kvs/status``."""
 
@@ -137,32 +134,32 @@ class Load:
             await self._write_window()
         await self._end_long_line()
         error = self._batch_error or error
-        if error is None and self._restore:
+        if error is None and self._hook:
             try:
-                await self._retrying(self._restore.finish)
+                await self._retrying(self._hook.finish)
             except KVSError as finish_error:
                 error = _error_at_line(self._line_count + 1, finish_error)
         return self._answer(error)
 
     def _answer(self, error: KVSError | None) -> Answer:
-        restore = self._restore
-        is_paused = restore is not None and restore.is_pausing
+        hook = self._hook
+        notice = hook.pause_notice if hook else ""
         payload = self._target.token()
         if error is None:
             loaded = Loaded(
                 lines=self._line_count,
                 written=self._written,
                 skipped=self._skipped,
-                left_out=(restore and [*restore.left_out.values()]) or msgspec.UNSET,
-                paused=is_paused or msgspec.UNSET,
+                left_out=(hook and hook.left_out) or msgspec.UNSET,
+                paused=bool(notice) or msgspec.UNSET,
                 evicts=self._evicts(),
                 causal_payload=payload,
             )
             answer = Answer(200, to_json(loaded))
         else:
             counts = {"written": self._written, "causal_payload": payload}
-            if is_paused:
-                error = type(error)(f"{error}. {_PAUSED}", at=error.at)
+            if notice:
+                error = type(error)(f"{error}. {notice}", at=error.at)
             answer = error_answer(error, detailed=True, more=counts)
         return answer._replace(headers=(*self._headers(payload), *answer.headers))
 
@@ -212,10 +209,10 @@ class Load:
         lines have waited long enough, and should be written.
         """
         limit_s = self._window.wait_s(self._clock.seconds())
-        if limit_s is None and self._restore and self._restore.is_whole:
+        if limit_s is None and self._hook and self._hook.is_whole:
             if (data := await self._body.next(limit_s=SILENCE_S)) != b"":
                 return data
-            await self._after_earlier_lines(self._restore.finish)
+            await self._after_earlier_lines(self._hook.finish)
         return await self._body.next(limit_s=limit_s)
 
     async def _begin_long_line(self) -> None:
@@ -249,14 +246,14 @@ class Load:
                 return
             if self._token is not None and parsed is not None:
                 self._token.check_key(parsed.write.key)
-            if (restore := self._restore) and parsed is None:
-                await self._note_checkpoint(restore, line)
-            elif restore and parsed:
+            if (hook := self._hook) and parsed is None:
+                await hook.note_other(line, self._for_all_keys)
+            elif hook and parsed:
                 # A live change feed goes on after its backup, and may never end.  So
-                # end the pause of links now.
-                if restore.has_caught_up:
-                    await self._after_earlier_lines(restore.finish)
-                restore.note_key(parsed.etag)
+                # end the owner's pause now.
+                if hook.has_caught_up:
+                    await self._after_earlier_lines(hook.finish)
+                hook.note_key(parsed.etag)
             appends = parsed is not None and self._continues_value(parsed.write)
         except KVSError as error:
             raise _error_at_line(number, error) from None
@@ -273,23 +270,19 @@ class Load:
         self._window.add(load_line, self._clock.seconds())
         self._line_count = number
 
-    async def _note_checkpoint(self, restore: Restore, text: bytes) -> None:
-        if (line := parse_checkpoint(text)) is None:
-            return
-        if line.links:
-            if self._token is not None:
-                self._token.check_key("")  # The line concerns the rules of all keys.
-            await self._after_earlier_lines(partial(restore.obey, line))
-        restore.note_checkpoint(line)
+    async def _for_all_keys(self, work: Work) -> None:
+        if self._token is not None:
+            self._token.check_key("")
+        await self._after_earlier_lines(work)
 
-    async def _after_earlier_lines(self, work: Callable[[], Awaitable[None]]) -> None:
+    async def _after_earlier_lines(self, work: Work) -> None:
         await self._write_window()
         await self._wait_for_batches(0)
         if self._batch_error is not None:
             raise self._batch_error
         await self._retrying(work)
 
-    async def _retrying(self, work: Callable[[], Awaitable[None]]) -> None:
+    async def _retrying(self, work: Work) -> None:
         """Run idempotent work; retry it after overload, a timeout or a lost race."""
         until = self._clock.seconds() + RETRY_S
         while True:
@@ -386,13 +379,13 @@ class Load:
             try:
                 if chosen is None:
                     new = await self._filter_new(batch, writes)
-                    chosen = await self._restore.prepare(new) if self._restore else new
+                    chosen = await self._hook.prepare(new) if self._hook else new
                     self._batch_count += 1
                     batch_id = f"bulk-{self._load_id}-{self._batch_count}"
                 if chosen:
                     await self._send_writes(chosen, batch, batch_id)
-                if self._restore:
-                    self._restore.count_left_out(new, chosen)
+                if self._hook:
+                    self._hook.count_left_out(new, chosen)
                 self._skipped += len(writes) - len(chosen)
                 return
             except ConditionFailed:

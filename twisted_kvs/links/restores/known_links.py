@@ -19,8 +19,7 @@ from twisted_kvs.core.queries.linked_keys import (
     LinkedKeys,
     rules_of_records,
 )
-
-from .target import NodeTarget
+from twisted_kvs.web.bulk.target import NodeTarget
 
 
 class KnownLinks:

@@ -23,8 +23,9 @@ writes no key that a link writes.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import chain
 
 from msgspec.structs import replace
@@ -38,13 +39,15 @@ from twisted_kvs.core.messages.requests import WRITES_MAX, Write
 from twisted_kvs.core.messages.results import Read
 from twisted_kvs.core.queries.linked_keys import SHOPS, SHOPS_VERSION, LinkedKeys
 from twisted_kvs.node_api import NodeApi
+from twisted_kvs.web.bulk.hooks import Work
+from twisted_kvs.web.bulk.lines import MOVED
+from twisted_kvs.web.bulk.target import NodeTarget
 from twisted_kvs.web.messages.bodies import KeysLeftOut
 
+from .checkpoints import BulkCheckpoint, parse_checkpoint
 from .known_links import KnownLinks, dropped_queues, recorded_rules
-from .lines import MOVED, BulkCheckpoint
 from .queue_records import QueueRecord
 from .shop_records import restored_record
-from .target import NodeTarget
 
 _RESTORED = QUEUES, MIRRORS, SHOPS, SHOPS_VERSION
 """
@@ -53,6 +56,7 @@ restores a whole shop or head office, so it pauses all rules.
 """
 _LIST = "a link moves the elements of this list, so they could arrive twice"
 _MIRRORED = "a link mirrors this key, and its owner has deleted it or will send it"
+_PAUSED = "Links stay paused until you import all of it again, or run: kvs link unpause"
 
 _log = Logger()
 
@@ -60,8 +64,8 @@ _log = Logger()
 @dataclass(eq=False)
 class Restore:
     """
-    Pauses the links whose keys one bulk load writes, and keeps the records of their
-    queues consistent.  A method that has failed may be called again.
+    The ``LoadHook`` of links: pauses those whose keys one bulk load writes, and keeps
+    the records of their queues consistent.
     """
 
     node: NodeApi
@@ -73,13 +77,13 @@ class Restore:
 
     def __post_init__(self) -> None:
         self._id = self.import_id
-        self._linked = self.node.linked_keys
-        self._own, self._has_read_own = self.node.linked_keys.in_file, False
+        self._linked = LinkedKeys(None)
+        self._own, self._has_read_own = self.node.settings.link, False
         self._is_backup = self._is_increment = self._is_at_end = False
         self.is_whole = False
         """Whether the restore may finish after the lines so far.  False before the
         first line, and in the middle of a backup."""
-        self.is_pausing = False
+        self._is_pausing = False
         """Whether this load has paused rules, and has not ended the pause yet."""
         self._signers: set[str] = set()
         """The ids of the restores whose queue records match this load's lists."""
@@ -88,35 +92,45 @@ class Restore:
         self._dropped: dict[str, list[str]] | None = None
         """For each list, the keys of the records of its dropped queues.  They matter
         because a later queue for the same list compares them, too."""
-        self.left_out: dict[str, KeysLeftOut] = {}
+        self._left_out: dict[str, KeysLeftOut] = {}
         """The keys of links that ``only_new`` has skipped, counted by reason."""
 
     @property
     def has_caught_up(self) -> bool:
         """Whether the last line has ended a backup, and rules are still paused."""
-        return self.is_pausing and self._is_at_end
+        return self._is_pausing and self._is_at_end
+
+    @property
+    def pause_notice(self) -> str:
+        return _PAUSED if self._is_pausing else ""
+
+    @property
+    def left_out(self) -> list[KeysLeftOut]:
+        return [*self._left_out.values()]
 
     def note_key(self, etag: bytes) -> None:
-        """Take note of a line about a key, given the JSON of its ETag, if any."""
         self._is_backup, self._is_at_end = self._is_backup or bool(etag), False
         # An import from another store has no checkpoints, and only whole values.
         self.is_whole = etag == MOVED or not self._is_backup
 
-    def note_checkpoint(self, line: BulkCheckpoint) -> None:
+    async def note_other(
+        self, text: bytes, run: Callable[[Work], Awaitable[None]]
+    ) -> None:
+        if (line := parse_checkpoint(text)) is None:
+            return
+        if line.links:
+            await run(partial(self._obey, line))
         self._is_backup = True
         self.is_whole = self._is_at_end = line.live
         self._is_increment |= line.incremental
 
-    async def obey(self, line: BulkCheckpoint) -> None:
-        """
-        Pause links or end their pause, as a checkpoint line asks.  Call this after all
-        earlier lines are stored.
-        """
+    async def _obey(self, line: BulkCheckpoint) -> None:
+        """Pause links or end their pause, as a checkpoint line asks."""
         if line.links == "unpause":
             await self._end_pause(for_all=True)
         elif self.only_new:
             return
-        elif self.node.linked_keys.own:
+        elif self.node.settings.link:
             raise OwnedByLink(
                 "the backup has the state of a link; to restore it, start the node "
                 "without KVS_LINK"
@@ -136,12 +150,12 @@ class Restore:
         writes = [one for one in writes if not one.key.startswith(TRANSIENT)]
         if self.only_new:
             return tuple(one for one in writes if self._may_add(one.key, linked))
-        if self.node.linked_keys.own and any(linked.refusal(x.key) for x in writes):
+        if self.node.settings.link and any(linked.refusal(x.key) for x in writes):
             return tuple(writes)  # The node refuses the whole batch.
         writes = [*filter(None, [await self._unless_older(one) for one in writes])]
         if scopes := {self._scope(one.key, linked) for one in writes} - {""}:
             await self._pause(scopes)
-        if self.is_pausing:
+        if self._is_pausing:
             await self._clear_records(writes)
         return tuple([await self._signed(one) for one in writes])
 
@@ -153,12 +167,12 @@ class Restore:
         for key in sorted(missing):
             if scope := self._linked.written_scope(key):
                 why = _LIST if scope in self._linked.queues else _MIRRORED
-                known = self.left_out.get(why) or KeysLeftOut(why, 0, in_words(key))
-                self.left_out[why] = replace(known, keys=known.keys + 1)
+                known = self._left_out.get(why) or KeysLeftOut(why, 0, in_words(key))
+                self._left_out[why] = replace(known, keys=known.keys + 1)
 
     async def finish(self) -> None:
         """End this restore's pause, unless more lines of a backup must follow."""
-        if self.is_whole and (self.is_pausing or self.import_id):
+        if self.is_whole and (self._is_pausing or self.import_id):
             await self._end_pause(for_all=False)
 
     def _new_id(self) -> str:
@@ -167,7 +181,7 @@ class Restore:
     async def _linked_keys(self) -> LinkedKeys:
         if self._is_backup and not (self._own or self._has_read_own):
             self._own, self._has_read_own = await recorded_rules(self.target), True
-        file_id = self.node.linked_keys.file_id
+        file_id = self.node.settings.link_file_id
         self._linked = await self.known.current(self.target, self._own, file_id)
         return self._linked
 
@@ -210,7 +224,7 @@ class Restore:
             self._cleared.clear()
             if not pause.restores:
                 _log.info("an import pauses the rules of links whose keys it writes")
-        self.is_pausing = True
+        self._is_pausing = True
 
     async def _end_pause(self, *, for_all: bool) -> None:
         read = await self.target.read(PAUSE, asks_all=for_all)
@@ -227,7 +241,7 @@ class Restore:
             await self.target.write(*writes)
             how = "an operator" if for_all else "the import"
             _log.info("{how} has ended the pause of links", how=how)
-        self.is_pausing = False
+        self._is_pausing = False
         self._cleared.clear()
 
     # The records of queues.

@@ -1,0 +1,1 @@
+"""What a bulk load must do for the keys of links; begin with ``restore.py``."""
