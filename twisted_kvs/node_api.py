@@ -22,7 +22,6 @@ from twisted_kvs.core.cluster.view import View
 from twisted_kvs.core.messages.peer import PeerAnswer, PeerRequest
 from twisted_kvs.core.messages.requests import WatchOptions
 from twisted_kvs.core.payload import Payload, PayloadCodec
-from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.lua.process import LuaProcess
 from twisted_kvs.operators.conflicts import Conflicts
@@ -177,7 +176,6 @@ class NodeApi(Protocol):
     reports: NodeStatus
     store_status: StoreStatus
     peer_status: PeerStatus
-    linked_keys: LinkedKeys
     protocol: CommonProtocol
 
     @property
@@ -203,10 +201,8 @@ class NodeApi(Protocol):
     def metrics(self) -> Iterator[Metric]:
         """Yield the metrics of the node's parts, with their current values."""
 
-    def current_links(self) -> LinkedKeys:
-        """
-        Return ``linked_keys``, updated with the rules of links that were just stored.
-        """
+    def follow_owner(self) -> None:
+        """Renew the reserved keys in the table of rules, from this replica's store."""
 
     def open_session(self, on_lost: Callable[[], None]) -> RedisSession:
         """Return the session for the clients of a new Redis port."""

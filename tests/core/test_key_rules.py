@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.keys.ownership import KeyOwner
 from twisted_kvs.core.keys.patterns import (
     MatchingKeys,
     PatternSettings,
@@ -33,7 +34,7 @@ _NAMES = st.lists(st.sampled_from([b"a", b"b", b":", "\xe9".encode(), b"\0", b"*
 
 def rules_of(patterns: PatternSettings, protocol: int = RULES_PROTOCOL) -> KeyRules:
     """Return the table of a node at a site."""
-    rules = KeyRules(patterns, site="a", redis_local=False)
+    rules = KeyRules(patterns, site="a", redis_local=False, owner=KeyOwner())
     rules.follow(protocol, has_peers=True)
     return rules
 

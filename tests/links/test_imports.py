@@ -21,13 +21,13 @@ from twisted_kvs.cli.commands.link_unpause import unpause
 from twisted_kvs.cli.commands.restore import import_
 from twisted_kvs.client import backup
 from twisted_kvs.core.errors import BadRequest, ConditionFailed, OwnedByLink
-from twisted_kvs.core.keys.link_pause import CHECK, PAUSE
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 from twisted_kvs.core.messages.exports import ExportBatch
 from twisted_kvs.links.calls.queues import Accept, Batch
 from twisted_kvs.links.ends.pauses import unpaused
 from twisted_kvs.links.ends.queues import QueueEnd
 from twisted_kvs.links.ends.store import LinkStore
+from twisted_kvs.links.pause import CHECK, PAUSE
 from twisted_kvs.requests.export.exports import Export
 from twisted_kvs.transfer.backups import files
 from twisted_kvs.transfer.loads import resumed_loads

@@ -210,7 +210,7 @@ class ShopBackupTests(SetupCase):
         self.shop.start()
         self.advance(3)
         self.shop("SET", "sale:1", "private")
-        self.assertIn("offer:1", self.shop.nodes()[0].linked_keys)
+        self.assertIn("offer:1", self.shop.nodes()[0].runtime.key_rules.owned)
         self.chain.heal()
         self.job("b")
         self.assertEqual((self.standing(), self.holds()), ("latest", {}))

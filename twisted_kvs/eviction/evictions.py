@@ -36,7 +36,8 @@ from attrs import define
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.core.causality import EMPTY
-from twisted_kvs.core.queries.linked_keys import LinkedKeys
+from twisted_kvs.core.keys.rules import KeyRules
+from twisted_kvs.core.queries.owner_records import follow_records
 from twisted_kvs.core.replica.operations.eviction import (
     evict,
 )
@@ -61,7 +62,7 @@ class Evictions:
     _standing: OwnStanding
     _compactor: Compactor
     _backpressure: Backpressure
-    _linked_keys: LinkedKeys
+    _key_rules: KeyRules
     _victims: Victims
     _read_sharing: ReadSharing
 
@@ -79,7 +80,7 @@ class Evictions:
         if not (keys and self.can_evict):
             return []
         replica, committer = self._replica, self._committer
-        self._linked_keys.refresh(antichains := replica.antichains)
+        follow_records(self._key_rules, antichains := replica.antichains)
         shown = [
             version
             for key, ts in keys.items()

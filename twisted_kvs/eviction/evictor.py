@@ -158,7 +158,7 @@ class Evictor:
             self._schedule()
             if self._rows.sweep_at_cap() or not self.refuses:
                 return None
-        protected = self._victims.protected_kinds()
+        protected = self._runtime.key_rules.spared_kinds()
         spared = f" ({' and '.join(protected)} are never evicted)" if protected else ""
         cap = self._capacity.cap_bytes
         return CapReached(

@@ -9,7 +9,7 @@ scatter the deletes over the file.  So each policy uses an order that the store 
 * ``volatile-ttl`` and ``volatile-random`` read the values with a TTL by their expiry.
 * ``allkeys-random`` reads all values by key.
 
-No policy evicts internal keys, majority keys or the keys of links.  ``Evictor`` takes
+No policy evicts internal keys, majority keys or reserved keys.  ``Evictor`` takes
 the proposals from ``Victims.order``.
 
 Rules: R45, eviction; R53, majority keys; R63, TTLs of fields.
@@ -25,7 +25,6 @@ from attrs import define
 
 from twisted_kvs.core.causality import Actor
 from twisted_kvs.core.keys.rows import RECEIPTS, ROWS, head_of, is_internal, outside
-from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.replica.records.recent_reads import RecentReads
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Outline, visible
@@ -58,7 +57,6 @@ class Victims:
     _runtime: Runtime
     _replica: Replica
     _storage: SqliteStorage
-    _linked_keys: LinkedKeys
 
     def __attrs_post_init__(self) -> None:
         self._policy = self._runtime.settings.eviction_policy
@@ -107,14 +105,7 @@ class Victims:
 
     def is_evictable(self, key: str) -> bool:
         """Whether an ``allkeys`` policy may evict a key."""
-        if is_internal(key):
-            return False
-        return not self._rules.of(key).is_spared and key not in self._linked_keys
-
-    def protected_kinds(self) -> list[str]:
-        """Name the kinds of keys that this node has, and that no policy evicts."""
-        protected = ["majority keys"] * self._rules.has_majority_keys
-        return protected + ["the keys of links"] * self._linked_keys.any
+        return not (is_internal(key) or self._rules.is_spared(key))
 
     def without_spared(self, proposed: list[VersionSummary]) -> list[VersionSummary]:
         """Skip the hashes that were proposed only because their fields expire."""

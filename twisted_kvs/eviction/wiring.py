@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from twisted_kvs.cluster.wiring import ClusterParts
-from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.metrics import Parts
 from twisted_kvs.replication.wiring import ReplicationParts
 
@@ -23,17 +22,11 @@ from .victims import Victims
 class EvictionParts(Parts):
     """The parts of ``eviction/``, but not ``Renewals``, which needs ``requests/``."""
 
-    def __init__(
-        self,
-        cluster: ClusterParts,
-        replication: ReplicationParts,
-        *,
-        linked_keys: LinkedKeys,
-    ) -> None:
+    def __init__(self, cluster: ClusterParts, replication: ReplicationParts) -> None:
         runtime, members = cluster.runtime, cluster.members
         replica, committer = cluster.replica, cluster.committer
         storage = cluster.storage
-        self.victims = Victims(runtime, replica, storage, linked_keys)
+        self.victims = Victims(runtime, replica, storage)
         self.read_sharing = ReadSharing(
             runtime, members, replication.replica_set, replica, replication.messenger
         )
@@ -58,7 +51,7 @@ class EvictionParts(Parts):
             replication.standing,
             replication.compactor,
             replication.backpressure,
-            linked_keys,
+            runtime.key_rules,
             self.victims,
             self.read_sharing,
         )

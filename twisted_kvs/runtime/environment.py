@@ -16,6 +16,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
+from twisted_kvs.core.keys.ownership import KeyOwner
 from twisted_kvs.core.keys.rules import KeyRules
 from twisted_kvs.core.reply_room import ReplyRoom
 from twisted_kvs.core.settings import Settings
@@ -68,6 +69,8 @@ class Runtime:
     older one."""
     holds: Callable[[str], bool] | None = None
     """Returns whether a key belongs to this node's group; None: every key does."""
+    key_owner: KeyOwner = field(default_factory=KeyOwner)
+    """The part above the node that reserves keys in ``key_rules``."""
     auth_marks: Callable[[], Sequence[bytes]] = lambda: NO_AUTH_FILE
     """Returns fingerprints of this node's auth file, to detect peers with a different
     file.  The first is sent as ``Header.auth``.  A node with the same file sends one of
@@ -96,7 +99,10 @@ class Runtime:
         object.__setattr__(self, "freezes", Freezes(self.now))
         settings = self.settings
         rules = KeyRules(
-            settings.patterns, site=settings.site, redis_local=settings.redis_local
+            settings.patterns,
+            site=settings.site,
+            redis_local=settings.redis_local,
+            owner=self.key_owner,
         )
         object.__setattr__(self, "key_rules", rules)
         object.__setattr__(self, "reply_room", ReplyRoom(settings.memory))

@@ -27,13 +27,14 @@ from twisted_kvs.cli.commands.restore import import_
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
+from twisted_kvs.core.keys.validation import stored_key
 from twisted_kvs.core.messages.link_changes import LinkChange
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.queries.linked_keys import SHOPS
 from twisted_kvs.links.calls.reports import Choice
 from twisted_kvs.links.ends.store import decoded
 from twisted_kvs.links.fleet.follower import Learned
 from twisted_kvs.links.fleet.shops import Shop
+from twisted_kvs.links.linked_keys import SHOPS, LinkedKeys
 from twisted_kvs.links.shop import queues
 from twisted_kvs.node import Node
 from twisted_kvs.web.link_api import Resume
@@ -259,7 +260,13 @@ class FleetPlay(Play):
         if not (shop and status and status.setup == "latest"):
             return f"head office says {status and (status.setup, status.setup_reason)}"
         for node in self.chain.shop.nodes():
-            own = node.linked_keys.own
+            stored = node.replica.antichains
+            record = stored.values.shown(stored.durable(SHOPS))
+            linked = LinkedKeys.of(node.settings, [record and record.value])
+            own, owned = linked.own, node.runtime.key_rules.owned
+            for one in linked.reservations:
+                if stored_key(one.db, one.name) not in owned:
+                    return f"{node.me} has not taken {one}"
             if not own or {*own.rules()} != {*shop.wanted()}:
                 return f"the shop has {own}, and head office {shop}"
         return super()._lacking() + "".join(

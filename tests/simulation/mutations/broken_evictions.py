@@ -185,8 +185,8 @@ MUTATIONS = (
     Mutation(
         "R45",
         "a majority key is evicted",
-        "return not self._rules.of(key).is_spared",
-        "return True",
+        "return self.of(key).needs_majority or key",
+        "return key",
         "tests.eviction.test_majority_keys.MajorityKeyTests.test_not_evicted",
     ),
     Mutation(

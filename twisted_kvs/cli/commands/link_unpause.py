@@ -9,7 +9,7 @@ import click
 from twisted_kvs.cli.client_options import with_client
 from twisted_kvs.client import Client, backup
 from twisted_kvs.client.copying import catch_up
-from twisted_kvs.core.keys.link_pause import PAUSE
+from twisted_kvs.links.pause import PAUSE
 
 _ENDED = (
     "The pause has ended.  The import may have left keys out, or a list without its "

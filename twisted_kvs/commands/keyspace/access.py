@@ -41,7 +41,6 @@ from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.errors import MAYBE_EXECUTED, BadRequest, NotServing, Unanswered
 from twisted_kvs.core.gc.usage import readable_bytes, value_bytes
 from twisted_kvs.core.keys.databases import in_words
-from twisted_kvs.core.keys.link_rules import is_record
 from twisted_kvs.core.keys.rows import head_of
 from twisted_kvs.core.values import EMPTIED
 from twisted_kvs.core.versions import Outline
@@ -113,8 +112,9 @@ class Access(Struct, gc=False):
         notes_growth = rules.for_mirror or rules.has_quota
         if not (self.needs_room and (rules.refusal or notes_growth)):
             return
+        is_state = context.node.key_rules.owner.is_state
         for key, edit in edits.items():
-            if self._is_owner and is_record(head_of(key)):
+            if self._is_owner and is_state(head_of(key)):
                 continue
             growth += _size(key, edit)
             if key in earlier:
@@ -137,11 +137,11 @@ class Access(Struct, gc=False):
         if self.token is not None:
             self.token.check_right(right)
             self.token.check_key(key)
-        linked = self._context.node.linked
-        is_guarded = linked.any and right == "write" and not self._is_owner
-        if is_guarded and (refusal := linked.refusal(key)):
+        rules = self._context.node.key_rules
+        is_guarded = rules.has_owned_keys and right == "write" and not self._is_owner
+        if is_guarded and (refusal := rules.owned.refusal(key)):
             raise refusal
-        rule = self._context.node.key_rules.of(key)
+        rule = rules.of(key)
         if rule.needs_majority and self._context.lacks_votes:
             raise NeedsMajority
         if self._context.writes.is_for_site and not rule.is_local:

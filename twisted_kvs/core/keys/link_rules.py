@@ -184,14 +184,6 @@ def _parsed(*texts: tuple[str, ...]) -> tuple[Rule, ...]:
     return tuple(Rule.parse(kind, one) for kind, some in by_kind for one in some)
 
 
-def is_record(key: str) -> bool:
-    """
-    Whether a stored key holds only the state of a link.  Such a key may grow even when
-    the data has reached ``maxmemory``; otherwise a full shop could not send its lists.
-    """
-    return key.startswith(RECORDS) and not key.startswith(PARTS)
-
-
 def rule_of_record(key: str) -> Rule | None:
     """Return the rule of a record in a shop, such as ``~link:queue::send orders``."""
     word, _, text = key.partition("::")[2].partition(" ")

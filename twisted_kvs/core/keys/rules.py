@@ -5,7 +5,7 @@ Two connected sites each have a primary.  If both ran ``SET lock me NX``, both c
 would get the lock.  So a key is ordered, and runs at the cluster's primary, unless the
 operator lists it as local.  A forgotten pattern then costs a round trip, and no wrong
 result.  The settings fill the table, and so do the needs of job libraries
-(``libraries.py``).
+(``libraries.py``), and the reservations of the owner of keys (``ownership.py``).
 
 All members must agree on who orders a key.  Nodes of the last release take all keys
 for local, and know no libraries.  So the table has their rules until the cluster uses
@@ -27,6 +27,7 @@ from msgspec.structs import replace
 
 from .databases import database_and_name
 from .libraries import BULL, BULL_COUNTER, DOCKET, JOB_PATTERNS
+from .ownership import KeyOwner, OwnedKeys
 from .patterns import MatchingKeys, PatternSettings, initials, quote, sieve
 
 RULES_PROTOCOL = 12
@@ -46,20 +47,27 @@ class KeyRule(Struct, frozen=True, kw_only=True, gc=False):
     """Whether most members must confirm its commands."""
     makes_ids: bool = False
     """Whether its increments return numbers that no other node returns."""
-    is_spared: bool = False
-    """Whether a node never removes its value to make room."""
 
 
 ORDERED, LOCAL = KeyRule(), KeyRule(is_local=True)
-# An eviction asks for no votes, and its node may be partitioned without knowing it.
-MAJORITY = KeyRule(needs_majority=True, is_spared=True)
+MAJORITY = KeyRule(needs_majority=True)
 
 
 class KeyRules:
-    """The rules of one node.  Each way to a key asks ``of`` or ``of_step``."""
+    """
+    The rules of one node.  Each way to a key asks ``of`` or ``of_step``.
+
+    A client's write also asks ``owned``.  That is no part of ``KeyRule``, because a
+    read must not pay for it.
+    """
 
     def __init__(
-        self, patterns: PatternSettings, *, site: str, redis_local: bool
+        self,
+        patterns: PatternSettings,
+        *,
+        site: str,
+        redis_local: bool,
+        owner: KeyOwner,
     ) -> None:
         """Begin with the rules of the last release."""
         if redis_local and not patterns.local_keys:
@@ -82,6 +90,8 @@ class KeyRules:
         self.found: tuple[str, ...] = ()
         """The stored prefixes under which a member has seen Docket, such as
         ``("docket:", "billing:")``.  Their keys are majority keys."""
+        self.owner = owner
+        self.reserve((), version=[])
         self._fill()
 
     def _fill(self) -> None:
@@ -132,6 +142,17 @@ class KeyRules:
             self.found = ()
             self._fill()
 
+    def reserve(self, records: Iterable[bytes | None], *, version: object) -> None:
+        """Replace the reservations by those that follow from the owner's records."""
+        self.owned = self.owned_with(records)
+        self.has_owned_keys = self.owned.refuses_any
+        """Whether a client's write must ask ``owned``."""
+        self.records_version = version
+
+    def owned_with(self, records: Iterable[bytes | None]) -> OwnedKeys:
+        """Return what ``owned`` would be, at a node that lacks the records."""
+        return OwnedKeys(self.owner, self.owner.reservations(records))
+
     # Questions.
 
     def of(self, key: str) -> KeyRule:
@@ -160,6 +181,16 @@ class KeyRules:
         if self._may_match is None or not any(map(self._may_match, keys)):
             return self.usual
         return strictest(map(self.of, keys))
+
+    def is_spared(self, key: str) -> bool:
+        """Whether a node never removes the value of a key to make room."""
+        # An eviction asks for no votes, and its node may be partitioned unawares.
+        return self.of(key).needs_majority or key in self.owned
+
+    def spared_kinds(self) -> list[str]:
+        """Name the kinds of spared keys that this node has."""
+        kinds = ["majority keys"] * self.has_majority_keys
+        return kinds + [self.owner.keys_in_words] * self.has_owned_keys
 
     def agrees_with(
         self, patterns_mark: int, rules_mark: int, found: Iterable[str]

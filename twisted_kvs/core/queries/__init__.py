@@ -1,5 +1,5 @@
 """
-Reads of many keys from a replica: listings and the change feed.
+Reads of many keys from a replica: listings, the change feed and the owner's records.
 
 Rules: R24, lists; R26, feed.
 """

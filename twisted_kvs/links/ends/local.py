@@ -10,7 +10,6 @@ from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from twisted_kvs.core.keys.link_pause import PAUSE
 from twisted_kvs.core.messages.results import Watched
 from twisted_kvs.links.calls.base import Answer, Call, RuleCall
 from twisted_kvs.links.calls.mirrors import (
@@ -20,6 +19,7 @@ from twisted_kvs.links.calls.mirrors import (
 from twisted_kvs.links.calls.queues import Accept
 from twisted_kvs.links.calls.reports import Report
 from twisted_kvs.links.clock_offset import ClockOffset
+from twisted_kvs.links.pause import PAUSE
 from twisted_kvs.runtime.turn_budget import TurnBudget
 
 from . import dispatch

@@ -21,9 +21,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from twisted_kvs.core.errors import Paused
-from twisted_kvs.core.keys.link_pause import PAUSE, Pause
 from twisted_kvs.core.keys.link_rules import Rule
 from twisted_kvs.core.messages.requests import WRITES_MAX, Write
+from twisted_kvs.links.pause import PAUSE, Pause
 from twisted_kvs.links.status import StoredReport
 
 from .store import Command, LinkStore, Record

@@ -19,10 +19,8 @@ from twisted.logger import Logger
 
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.keys.databases import encoded_key
-from twisted_kvs.core.keys.link_pause import CHECK, PAUSE, Pause
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 from twisted_kvs.core.messages.requests import WRITES_MAX, Write
-from twisted_kvs.core.queries.linked_keys import SHOPS
 from twisted_kvs.core.versions import etag
 from twisted_kvs.links.calls.reports import (
     REPORT_BYTES_MAX,
@@ -35,6 +33,8 @@ from twisted_kvs.links.calls.reports import (
     RuleStatus,
 )
 from twisted_kvs.links.fleet.shops import Shop
+from twisted_kvs.links.linked_keys import SHOPS, LinkedKeys
+from twisted_kvs.links.pause import CHECK, PAUSE, Pause
 from twisted_kvs.links.status import (
     LinkStatus,
     StoredReport,
@@ -191,8 +191,11 @@ class LinkReports:
 
     async def survey(self, shops: Collection[Shop]) -> list[LinkStatus]:
         """Return this cluster's own link, if it is a shop, and these shops' links."""
-        links, linked = dict[str, LinkRules](), self.store.node.linked_keys
-        if own := linked.in_file and linked.with_shops([await self._bytes(SHOPS)]).own:
+        links, settings = dict[str, LinkRules](), self.store.node.settings
+        if (
+            own := settings.link
+            and LinkedKeys.of(settings, [await self._bytes(SHOPS)]).own
+        ):
             links[""] = own
         links |= {one.name: one for one in shops}
         self._backlogs.drop_unused()

@@ -39,8 +39,8 @@ from msgspec.structs import asdict, replace
 
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
-from twisted_kvs.core.queries.linked_keys import StoredRules
 from twisted_kvs.links.calls.reports import Route, Setup
+from twisted_kvs.links.linked_keys import StoredRules
 
 from .allowance import Allowance, is_under
 

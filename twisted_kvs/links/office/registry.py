@@ -37,7 +37,6 @@ from twisted_kvs.core.errors import (
 from twisted_kvs.core.keys.databases import encoded_key
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 from twisted_kvs.core.messages.requests import Write
-from twisted_kvs.core.queries.linked_keys import SHOPS, SHOPS_VERSION
 from twisted_kvs.links.calls.reports import Report, Route, Setup
 from twisted_kvs.links.ends.setups import forgetting
 from twisted_kvs.links.ends.store import (
@@ -49,6 +48,7 @@ from twisted_kvs.links.ends.store import (
 )
 from twisted_kvs.links.fleet import changes
 from twisted_kvs.links.fleet.shops import Shop
+from twisted_kvs.links.linked_keys import SHOPS, SHOPS_VERSION
 
 BATCH_WRITES = 100
 """A change of all shops goes in batches, so that other clients need not wait."""

@@ -1,8 +1,8 @@
 """
 Finds out which keys of this cluster belong to links, for a bulk load.
 
-A link connects a shop, a cluster of its own, to its head office.  The node's own
-``LinkedKeys`` may lack such keys, for three reasons.  A proxy does not know the shops.
+A link connects a shop, a cluster of its own, to its head office.  The node's table
+of rules may lack such keys, for three reasons.  A proxy does not know the shops.
 A replica learns of a new shop only at its next periodic check.  And a shop is restored
 while it runs without ``KVS_LINK``.  So a load reads the rules from the store.
 """
@@ -13,7 +13,7 @@ from itertools import chain
 
 from twisted_kvs.core.keys.link_rules import MIRRORS, QUEUES, LinkRules, rule_of_record
 from twisted_kvs.core.keys.validation import stored_key
-from twisted_kvs.core.queries.linked_keys import (
+from twisted_kvs.links.linked_keys import (
     SHOPS,
     SHOPS_VERSION,
     LinkedKeys,
@@ -38,9 +38,8 @@ class KnownLinks:
         """
         etag = (await target.read(SHOPS_VERSION)).etag
         if (etag, own) != (self._etag, self._keys.in_file):
-            keys = LinkedKeys(own, file_id)
             shops = await target.entries(SHOPS, values=True) if etag else []
-            keys.set_shops([one.value for one in shops])
+            keys = LinkedKeys(own, file_id, [one.value for one in shops])
             self._keys, self._etag = keys, etag
         return self._keys
 

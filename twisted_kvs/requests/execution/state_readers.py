@@ -17,7 +17,6 @@ from twisted_kvs.commands.node_state.step_context import Lua, NodeParts, StateRe
 from twisted_kvs.commands.node_state.variables import no_variables
 from twisted_kvs.core.gc.key_counts import KeyCounts
 from twisted_kvs.core.keys.rows import head_of
-from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.replica.crdt_editor import process_of, writer_of
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Outlines
@@ -34,7 +33,6 @@ def node_parts(
     site_rules: SiteRules,
     may_use: Callable[[str], bool],
     has_shortcuts: bool,
-    linked_keys: LinkedKeys,
 ) -> NodeParts:
     """Return the parts of a node that both reading and writing steps use."""
     memory = runtime.settings.memory
@@ -57,7 +55,6 @@ def node_parts(
         key_rules=runtime.key_rules,
         id_offset=site_rules.id_offset,
         entry_offset=site_rules.entry_offset,
-        linked=linked_keys,
     )
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from twisted_kvs.cluster.wiring import ClusterParts
-from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.lua.process import LuaProcess
 from twisted_kvs.metrics import Parts
 from twisted_kvs.replication.wiring import ReplicationParts
@@ -31,7 +30,6 @@ class LocalParts(Parts):
         replication: ReplicationParts,
         routing: RoutingParts,
         *,
-        linked_keys: LinkedKeys,
         lua: LuaProcess,
     ) -> None:
         runtime, members = cluster.runtime, cluster.members
@@ -81,7 +79,6 @@ class LocalParts(Parts):
             replication.primary_order,
             routing.in_flight,
             self.early_shortcuts,
-            linked_keys,
         )
         self.parts = node_parts(
             runtime,
@@ -91,7 +88,6 @@ class LocalParts(Parts):
             site_rules=self.site_rules,
             may_use=door.may_use,
             has_shortcuts=door.has_shortcuts,
-            linked_keys=linked_keys,
         )
         self.queries = LocalQueries(
             runtime,

@@ -7,7 +7,6 @@ from collections.abc import Awaitable
 from twisted_kvs.cluster.wiring import ClusterParts
 from twisted_kvs.commands.table import SERVE
 from twisted_kvs.core.payload import PayloadCodec
-from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.eviction.wiring import EvictionParts
 from twisted_kvs.lua.process import LuaProcess
 from twisted_kvs.metrics import Parts
@@ -31,14 +30,11 @@ class RequestParts(Parts):
         eviction: EvictionParts,
         *,
         payloads: PayloadCodec,
-        linked_keys: LinkedKeys,
         lua: LuaProcess,
         on_minted: OnMinted | None,
     ) -> None:
         self.routing = routing = RoutingParts(cluster, replication, payloads=payloads)
-        self.local = local = LocalParts(
-            cluster, replication, routing, linked_keys=linked_keys, lua=lua
-        )
+        self.local = local = LocalParts(cluster, replication, routing, lua=lua)
         self.reading = reading = ReadingParts(cluster, replication, routing, local)
         self.writing = writing = WritingParts(
             cluster=cluster,
@@ -47,7 +43,6 @@ class RequestParts(Parts):
             routing=routing,
             local=local,
             reading=reading,
-            linked_keys=linked_keys,
             serve_blocked=self._serve_blocked,
             on_minted=on_minted,
         )

@@ -18,7 +18,7 @@ from attrs import define
 from twisted_kvs.commands.list_chunks import is_appended
 from twisted_kvs.core.crdt.contents import content_of
 from twisted_kvs.core.gc.usage import readable_bytes, value_bytes
-from twisted_kvs.core.keys.link_rules import is_record
+from twisted_kvs.core.keys.ownership import KeyOwner
 from twisted_kvs.core.keys.rows import head_of, rows_of
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.values import EMPTIED, merges
@@ -37,6 +37,7 @@ ROWS_MAX = 8 * OUTLINES_MAX
 class MirrorGrowth:
     """Compares new values with those that this replica has."""
 
+    _owner: KeyOwner
     _replica: Replica
     _storage: SqliteStorage
 
@@ -45,7 +46,8 @@ class MirrorGrowth:
         Return the growth in bytes; negative if the writes free more than they take.
         The records of links do not count.
         """
-        values = [one for one in accepted.values if not is_record(head_of(one[0]))]
+        is_state = self._owner.is_state
+        values = [one for one in accepted.values if not is_state(head_of(one[0]))]
         growth = sum([self._of_value(one, batch) for one in values])
         written, rows_left = {key for key, _, _ in values}, ROWS_MAX
         # A large value that is replaced as a whole frees the rows with its elements.

@@ -12,8 +12,6 @@ from attrs import define
 from twisted_kvs.commands.list_chunks import write_chunks
 from twisted_kvs.core.errors import KeyLocked, KVSError, StorageFull, TooLarge
 from twisted_kvs.core.gc.usage import readable_bytes, value_bytes
-from twisted_kvs.core.keys.link_rules import is_record
-from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.eviction.evictor import Evictor
 from twisted_kvs.requests.accepted import Accepted
@@ -35,13 +33,15 @@ class PlainWrites:
 
     _runtime: Runtime
     _replica: Replica
-    _linked_keys: LinkedKeys
     _evictor: Evictor
     _long_steps: LongSteps
     _step_contexts: StepContexts
     _deletes: Deletes
     _link_writes: LinkWrites
     _batcher: Batcher
+
+    def __attrs_post_init__(self) -> None:
+        self._rules = self._runtime.key_rules
 
     def load_replaced(self, request: KeyRequest) -> KVSError | None:
         """
@@ -58,11 +58,11 @@ class PlainWrites:
 
     def refusal(self, request: KeyRequest) -> KVSError | None:
         """
-        Return the error for a write to a key of a link, or for which there is no room.
+        Return the error for a write to a key of the owner, or one without room.
 
         :raises StorageFull: if the disk is full, and another replica may have room.
         """
-        if self._linked_keys.any and (forbidden := self._check_links(request)):
+        if self._rules.has_owned_keys and (forbidden := self._check_owner(request)):
             return forbidden
         may_add = self._evictor.refuses and any(one.value for one in request.writes)
         if may_add and (full := self._evictor.refusal()) and self._grows_data(request):
@@ -71,16 +71,17 @@ class PlainWrites:
             return full
         return None
 
-    def _check_links(self, request: KeyRequest) -> KVSError | None:
-        """Return the error for a write to a key of a link; steps check this later."""
+    def _check_owner(self, request: KeyRequest) -> KVSError | None:
+        """Return the error for a write to an owned key; steps check this later."""
         if request.options.steps or request.options.link.is_owner:
             return None
         for write in request.writes:
             if not write.checks_only and (
-                error := self._linked_keys.refusal(write.key)
+                error := self._rules.owned.refusal(write.key)
             ):
-                # A proxy knows no links, and may have sent the SETs of several clients.
-                # Refuse them as for a locked key, so that it resends them as steps.
+                # A proxy lacks the owner's records, and may have sent the SETs of
+                # several clients.  Refuse them as for a locked key, so that it resends
+                # them as steps.
                 is_shared = request.is_forwarded and request.is_plain_set
                 return KeyLocked(str(error)) if is_shared else error
         return None
@@ -90,13 +91,13 @@ class PlainWrites:
         if request.options.link.for_mirror:
             return False  # ``Room`` decides, once the chunks are in stored form.
         applied = self._replica.antichains.applied
-        wall_us = self._runtime.wall_us()
+        wall_us, is_state = self._runtime.wall_us(), self._rules.owner.is_state
         growths = (
             value_bytes(write.key, len(write.value or b""))
             - readable_bytes(applied(write.key), wall_us)
             for write in request.writes
             if not write.checks_only
-            and not (request.options.link.is_owner and is_record(write.key))
+            and not (request.options.link.is_owner and is_state(write.key))
         )
         return request.has_lists or sum(growths) > 0
 

@@ -24,6 +24,7 @@ from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.replica.state import Commit, ReplicaState
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.groups.processes.layout import first_view
+from twisted_kvs.links.linked_keys import LinkOwner
 from twisted_kvs.node import Node
 from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.service.configuration.variables import DRAIN_DEFAULT_S
@@ -254,10 +255,11 @@ class SimulatedCluster:
                 error = Died(f"{name}: {failure.getTraceback()}")
             self.errors.append(error)
 
+        settings = self._settings_of(name)
         runtime = Runtime(
             me=name,
             boot_id=boot_id,
-            settings=self._settings_of(name),
+            settings=settings,
             clock=clock,
             wall_clock=WatchedClock(
                 lambda: self.wall_us(name), clock.seconds, partial(self._went_by, name)
@@ -266,6 +268,7 @@ class SimulatedCluster:
             rng=random.Random(self.rng.getrandbits(64)),
             speaks=self.speaks.get(name, PROTOCOL_VERSION),
             holds=holds,
+            key_owner=LinkOwner(settings),
         )
         self.network.keys[boot_id] = SECRETS.labelled(slot_range.label).peer_keys
         transport = self.network.transport(name, boot_id, clock)

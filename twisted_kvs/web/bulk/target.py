@@ -127,7 +127,7 @@ class NodeTarget:
 
     async def write(self, *writes: Write) -> None:
         """
-        Write keys that hold the state of links.  The load's later writes depend on
+        Write keys as their owner, for a hook.  The load's later writes depend on
         these, so no replica shows them in the opposite order.
         """
         await self._change(writes, RequestOptions(link=LinkOptions(is_owner=True)))
@@ -138,9 +138,7 @@ class NodeTarget:
         hidden: Mapping[str, tuple[Hidden, ...]],
         name: str,
     ) -> BatchResult:
-        # Allow writes of keys that belong to a link: head office must be able to
-        # restore the keys of connected shops.
-        is_owner = not self._node.linked_keys.own
+        is_owner = self._node.runtime.key_owner.admits_loads
         return await self._change(
             writes,
             RequestOptions(

@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from .link_rules import PARTS, RECORDS, Rule
+from twisted_kvs.core.keys.link_rules import PARTS, RECORDS, Rule
 
 PAUSE = f"{RECORDS}pause"
 CHECK = f"{RECORDS}check"

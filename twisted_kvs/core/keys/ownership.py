@@ -1,0 +1,99 @@
+"""
+Lets a part above the node keep keys for itself, without the node knowing what for.
+
+Say that this part, the owner, fills the keys ``price:...`` from elsewhere.  A client's
+``SET price:1``, a ``FLUSHDB`` or an eviction would change them, and the owner would
+never notice.  Each path could ask the owner, but then each would have to know its
+records, and a new path would forget to.
+
+So the owner makes reservations, and each path asks the node's table of rules
+(``rules.py``).  The reservations follow from the owner's records, which are ordinary
+keys.  So each replica finds the same ones (``core/queries/owner_records.py``), also
+after a restart.  The owner's own writes say that they are its own (``OwnerOptions``).
+
+``links/linked_keys.py`` has the one owner.  ``tests/requests/test_kinds_of_keys.py``
+tries each kind of key on each path.
+
+Rule: R45, eviction.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from twisted_kvs.core.errors import Forbidden
+
+from .databases import database_and_name, in_words
+
+
+class Reservation(NamedTuple):
+    """A key, or all keys with a prefix, that no eviction and no flush removes."""
+
+    db: int
+    name: bytes
+    is_prefix: bool
+    refusal: str = ""
+    """Why only the owner may write such a key, in words that follow the key's name.
+    Empty if clients may write it."""
+
+
+class KeyOwner:
+    """What a node asks the owner of keys.  This base class owns none."""
+
+    records = ""
+    """The prefix of the keys from whose values the reservations follow."""
+    version_key = ""
+    """A key that is written together with any record, so that replicas notice."""
+    follows_commits = False
+    """Whether a changed record counts from its commit on.  If not, it counts from the
+    next round of background work, so that many changes cost one reading."""
+    admits_loads = True
+    """Whether a bulk load may write as the owner."""
+    forbidden: type[Forbidden] = Forbidden
+    """The error for a client that writes a key of the owner."""
+    keys_in_words = "reserved keys"
+
+    def reservations(self, records: Iterable[bytes | None]) -> Iterable[Reservation]:
+        """Return the reservations, given the values of all keys under ``records``."""
+        return ()
+
+    def is_state(self, key: str) -> bool:
+        """Whether a key has only the owner's state, which it may grow at any limit."""
+        return False
+
+
+class OwnedKeys:
+    """
+    The reservations by key; ``in`` says whether a key has one.
+
+    >>> owned = OwnedKeys(KeyOwner(), [Reservation(0, b"price:", True, "is a copy")])
+    >>> "price:1" in owned, "sale:1" in owned
+    (True, False)
+    >>> print(owned.refusal("price:1"))
+    'price:1' is a copy
+    """
+
+    def __init__(self, owner: KeyOwner, reservations: Iterable[Reservation]) -> None:
+        self._forbidden = owner.forbidden
+        self._refusals: dict[int | None, dict[tuple[int, bytes], str]] = {}
+        """By the length of the prefix, and under None for whole names.  So a key costs
+        one lookup for each length, however many reservations there are."""
+        for db, name, is_prefix, refusal in reservations:
+            alike = self._refusals.setdefault(len(name) if is_prefix else None, {})
+            alike[db, name] = refusal or alike.get((db, name), "")
+        self.refuses_any = any(any(one.values()) for one in self._refusals.values())
+        """Whether there is a key that clients may not write."""
+
+    def _matches(self, key: str) -> list[str]:
+        db, name = database_and_name(key)
+        hits = [one.get((db, name[:length])) for length, one in self._refusals.items()]
+        return [refusal for refusal in hits if refusal is not None]
+
+    def __contains__(self, key: str) -> bool:
+        return bool(self._refusals and self._matches(key))
+
+    def refusal(self, key: str) -> Forbidden | None:
+        """Return the error for a client that writes a key; None if it may write it."""
+        reason = max(self._matches(key), default="")
+        return self._forbidden(f"{in_words(key)} {reason}") if reason else None
