@@ -26,8 +26,9 @@ from twisted_kvs.cli.commands.link_unpause import unpause
 from twisted_kvs.cli.commands.restore import import_
 from twisted_kvs.core.errors import CapReached
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
+from twisted_kvs.simulation.world.terminal import Killed
 
-from .backups import Killed, Terminal
+from .backups import Terminal
 from .flows import BULK, EDITED, Flow
 from .play import SETTLE_S, Play
 from .statuses import BLIND_S, LAST_SECONDS, StatusCheck

@@ -128,10 +128,18 @@ class SimulatedCluster:
         k: int = 3,
         settings: Settings | None = None,
         disk_s: tuple[float, float] = (0.0002, 0.003),
+        beside: SimulatedCluster | None = None,
     ) -> None:
-        """:param disk_s: shortest and longest time that a commit takes."""
+        """
+        :param disk_s: shortest and longest time that a commit takes.
+        :param beside: another cluster, such as the other end of a link.  Time passes
+            for both together.
+        """
         self.rng = random.Random(seed)
-        self.clock = SimulatedClock()
+        self.clock: SimulatedClock = beside.clock if beside else SimulatedClock()
+        self.world: list[SimulatedCluster] = beside.world if beside else []
+        """All clusters that have this clock."""
+        self.world.append(self)
         self.network = Network(self.clock, self.rng)
         self.settings = settings or Settings()
         self.k = k
@@ -150,6 +158,8 @@ class SimulatedCluster:
         """When the wall clock of each node was set back, and by how many seconds."""
         self.latest_us: dict[Name, int] = {}
         """The latest time that the wall clock of each node has shown."""
+        self.own_settings: dict[Name, Settings] = {}
+        """The settings of each node that is not started with the cluster's."""
         self.k_given: dict[Name, int] = {}
         """The K of each node that is started with another K than the cluster's."""
         self.speaks: dict[Name, int] = {}
@@ -164,6 +174,9 @@ class SimulatedCluster:
         self.errors: list[Exception] = []
         """Fatal errors and failed checks; the first one is raised by the time step
         in which it came."""
+        self._clear_hooks()
+
+    def _clear_hooks(self) -> None:
         self.after_step: Callable[[], None] = lambda: None
         self.committing: Callable[[Name, Commit], None] = lambda name, commit: None
         """Called when a node begins a commit."""
@@ -227,9 +240,10 @@ class SimulatedCluster:
         )
 
     def _settings_of(self, name: Name) -> Settings:
+        settings = self.own_settings.get(name, self.settings)
         if name not in self.sites:
-            return self.settings
-        return replace(self.settings, site=self.sites[name])
+            return settings
+        return replace(settings, site=self.sites[name])
 
     def _run(
         self,
@@ -438,23 +452,27 @@ class SimulatedCluster:
         end = self.clock.seconds() + seconds
         while self.clock.rightNow < end - STEP_S / 2:
             self.clock.advance(self._step_s(end))
-            now = self.clock.rightNow
-            for process in tuple(self.processes):
-                if process.paused_at is None and process.busy_until <= now:
-                    if process.busy_until:
-                        process.busy_until = 0.0
-                        self.network.resume(process.boot_id)
-                    calls, behind_s = process.clock.calls, process.clock.behind_s
-                    if calls and calls[0].time + behind_s <= now:
-                        process.clock.run_due()
-                    if process.gossip.due_at <= now:
-                        self._beat(process, now)
-            if self.errors:
-                raise self.errors[0]
-            self.after_step()
+            for cluster in self.world:
+                cluster._run_due(self.clock.rightNow)
+            for cluster in self.world:
+                if cluster.errors:
+                    raise cluster.errors[0]
+                cluster.after_step()
             if until():
                 return True
         return False
+
+    def _run_due(self, now: float) -> None:
+        for process in tuple(self.processes):
+            if process.paused_at is None and process.busy_until <= now:
+                if process.busy_until:
+                    process.busy_until = 0.0
+                    self.network.resume(process.boot_id)
+                calls, behind_s = process.clock.calls, process.clock.behind_s
+                if calls and calls[0].time + behind_s <= now:
+                    process.clock.run_due()
+                if process.gossip.due_at <= now:
+                    self._beat(process, now)
 
     def _beat(self, process: Process, now: float) -> None:
         jitter = self.rng.uniform(0.8, 1.2)
@@ -466,7 +484,7 @@ class SimulatedCluster:
         coming = end
         if self.clock.calls:
             coming = min(coming, self.clock.calls[0].time)
-        for process in self.processes:
+        for process in [one for cluster in self.world for one in cluster.processes]:
             if process.paused_at is None and process.busy_until:
                 coming = min(coming, process.busy_until)
             elif process.paused_at is None:
