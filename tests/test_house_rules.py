@@ -96,6 +96,13 @@ RULES = (
         "twisted_kvs/core/cluster/view.py\ndef reopen(rng: random.Random):\n",
     ),
     Rule(
+        "only links know of shops: ask the table of rules for keys",
+        "twisted_kvs/(?:commands|eviction|requests|resp|web/bulk)/",
+        r"(?i:shop|head.office|mirror)|(?<![a-z])link(?:s|ed)?(?![a-z/-])|Link[A-Z]",
+        "twisted_kvs/eviction/room.py\nif settings.link:\n",
+        "twisted_kvs/eviction/room.py\nunlink()  # See tests/links/test_room.py.\n",
+    ),
+    Rule(
         "only tests with real processes open ports",
         "tests/(?!containers|hosts|kubernetes|process)",
         r"^ *(?:from|import) socket\b",

@@ -55,7 +55,6 @@ from .requests.steps.routes import StepRoutes
 from .requests.steps.running import StepRunner
 from .requests.steps.step_requests import StepRequests
 from .requests.tokens import ClientTokens
-from .requests.write.link_questions import LinkQuestions
 from .requests.write.writes import WriteRequests
 
 
@@ -156,7 +155,6 @@ class NodeApi(Protocol):
     tokens: ClientTokens
     reads: ReadRequests
     writes: WriteRequests
-    link_questions: LinkQuestions
     steps: StepRunner
     step_requests: StepRequests
     step_routes: StepRoutes

@@ -1,15 +1,15 @@
 """
-Lets a link send one change of a large collection without sending the whole collection.
+Lets a copy in another cluster get one change of a large collection, and not all of it.
 
-A link mirrors keys between two clusters, such as a head office and a shop.  Head office
-has 100,000 prices in one hash, and runs ``HSET prices tea 3``.  The change feed only
-names the key, so each shop would get 700 kB for one price.  A large collection is
-stored in pages of some dozen items, and a patch has only the page that holds ``tea``.
+The source has 100,000 prices in one hash, and runs ``HSET prices tea 3``.  The change
+feed only names the key, so each copy would get 700 kB for one price.  A large
+collection is stored in pages of some dozen items, and a patch has only the page that
+holds ``tea``.
 
-The shop cannot just store that page, because two clusters divide the same collection
+The copy cannot just store that page, because two clusters divide the same collection
 into different pages.  But the position of an item, a hash of its name, is the same
 everywhere, and each page holds one span of positions.  So a patch says: "in these
-spans, the collection has exactly these items".  The shop writes the items that differ,
+spans, the collection has exactly these items".  The copy writes the items that differ,
 and removes its other items in those spans.
 
 Patches are enough only while the collection keeps its shape, which is the trees of its

@@ -1,10 +1,10 @@
 """
 Measures the kept data: the keys and values that an eviction policy cannot evict.
 
-A cache is always at its cap, so its size does not say whether it has room for the keys
-that a link to another cluster mirrors into it.  Only the kept data says that.  The
-store does not count it, because that would slow down every write.  So a census scans
-the store, in slices, and only while ``Room`` needs the result for a link.
+A cache is always at its cap, so its size does not say whether it has room for more
+reserved keys.  Only the kept data says that.  The store does not count it, because that
+would slow down every write.  So a census scans the store, in slices, and only while
+``Room`` needs the result.
 
 Rule: R45, eviction.
 """
@@ -36,21 +36,21 @@ take a few percent of the node's time at most."""
 
 @define
 class Count:
-    """The result of one scan, and what mirrors have written since it began."""
+    """The result of one scan, and what ``Room`` has admitted since it began."""
 
     spared: int = 0
     """The bytes that no policy evicts."""
     without_ttl: int = 0
     """The other bytes that a volatile policy does not evict."""
-    mirrored: int = 0
-    """The bytes that mirrors have added since the scan began."""
+    added: int = 0
+    """The bytes that ``Room`` has admitted since the scan began."""
     queries: int = 0
     valid_until: float = -math.inf
 
     def kept_bytes(self, policy: str) -> int:
         """Return the size of the kept data under a policy that evicts."""
         is_volatile = policy.startswith("volatile")
-        return self.spared + self.mirrored + self.without_ttl * is_volatile
+        return self.spared + self.added + self.without_ttl * is_volatile
 
 
 @define(eq=False, repr=False, slots=False)
@@ -77,13 +77,13 @@ class Census:
             self._count_pending(count)
             self._scan_slice(count, self._scan())
 
-    def note_mirrored(self, growth: int) -> None:
-        """Note that a mirror has added bytes; ``growth`` is negative for a delete."""
+    def note_growth(self, growth: int) -> None:
+        """Note that reserved keys have grown; ``growth`` is negative for a delete."""
         if self.last:
-            self.last.mirrored += growth
+            self.last.added += growth
         if self.running:
             # If the scan has not reached a deleted key yet, it will not count it.
-            self.running.mirrored += max(growth, 0)
+            self.running.added += max(growth, 0)
 
     def stop(self) -> None:
         self._timer.cancel()

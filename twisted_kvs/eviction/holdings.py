@@ -1,6 +1,6 @@
 """
-Measures a holding: the keys that one rule of a shop fills at head office, such as all
-keys under ``shop7:sale:``.  ``Quotas`` needs their size.
+Measures a holding: keys that count for a quota, such as all keys under ``sale:``.
+``Quotas`` needs their size.
 
 The store does not sum up ranges of keys, because that would slow down every write.  So
 a scan reads the lengths of the values, and of the rows: the internal keys that hold the

@@ -1,23 +1,22 @@
 """
-Keeps each shop within its quota at head office, so that one shop cannot take the room
-of all others.
+Keeps reserved keys within their quota, so that some cannot take the room of all others.
 
-A shop is a cluster of its own that sends keys to head office over a link.  Say that it
-has a quota of 20,000 bytes, and writes 50 sales of 1,000 bytes.  Head office must store
-20 of them, and refuse the others until there is room.
+Say that the owner of keys (``core/keys/ownership.py``) gives the keys ``sale:...`` a
+quota of 20,000 bytes, and writes 50 sales of 1,000 bytes.  The cluster must store 20 of
+them, and refuse the others until there is room.
 
-To measure the shop's keys for each sale is too slow: 100,000 keys take 0.2 s.  To let
-each node add up what it admits would give the shop its quota at every node.  But all
-writes of a link run at the primary, which knows by how much each one grows the data.
-So the primary measures a holding, the keys that one rule of the shop fills
-(``holdings.py``), once.  It then adds each growth to that count.
+To measure the keys for each sale is too slow: 100,000 keys take 0.2 s.  To let each
+node add up what it admits would grant the quota at every node.  But all of the owner's
+writes run at the primary, which knows by how much each one grows the data.  So the
+primary measures each holding of the quota (``holdings.py``) once.  It then adds each
+growth to that count.
 
 A count does not see that a key expires, or that a worker pops an element.  So it is
 renewed when a write does not fit, and when it is old.  Such scans share a small part of
 the node's time; until one ends, the last count decides.
 
-``LinkWrites.claim`` calls ``check`` for each write of a shop with a quota, and ``note``
-if the write is admitted.  The tests are ``test_keys_wait_until_the_quota_is_raised``
+``OwnerWrites.claim`` calls ``check`` for each write with a quota, and ``note`` if
+the write is admitted.  The tests are ``test_keys_wait_until_the_quota_is_raised``
 and ``test_expired_keys_free_room`` in ``tests/links/test_quota.py``.
 
 Rule: R45, eviction.
@@ -32,7 +31,7 @@ from enum import IntEnum
 from attrs import Factory, define
 
 from twisted_kvs.core.errors import CapReached
-from twisted_kvs.core.messages.quotas import Holding, Quota, ShopUsage, UsageQuestion
+from twisted_kvs.core.messages.quotas import Holding, Quota, QuotaUsage, UsageQuestion
 from twisted_kvs.core.pages.tree import NotReady
 from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.runtime.timer import Timer
@@ -42,8 +41,8 @@ from .holdings import Holdings
 SLICE_COST = 1000
 """One slice of the scans reads about this many versions, in a few milliseconds."""
 COST_PER_S, CREDIT_MAX = 10_000, 1_000_000
-"""The scans of full shops read this many versions a second, which takes about 2% of the
-node's time, and so do those for old counts.  Each kind saves up to ``CREDIT_MAX``."""
+"""The scans of full quotas read this many versions a second, which takes about 2% of
+the node's time, and so do those for old counts.  Each saves up to ``CREDIT_MAX``."""
 CREDIT_WAIT_S = 0.1
 VALID_PER_COST_S = 2 / COST_PER_S
 """A count is not renewed sooner, so one holding takes at most half of that time."""
@@ -57,7 +56,7 @@ class _Urgency(IntEnum):
     """Why a holding is scanned; the most urgent reason comes first."""
 
     WRITE_WAITS = 0
-    SHOP_IS_FULL = 1
+    QUOTA_IS_FULL = 1
     COUNT_IS_OLD = 2
 
 
@@ -66,9 +65,7 @@ class _Count:
     """The bytes of a holding, and the scan that will replace them."""
 
     has_quota: bool
-    """
-    Whether the shop has a quota.  If not, writes do not add their growth to ``bytes``.
-    """
+    """Whether the holding is limited.  If not, writes do not add to ``bytes``."""
     bytes: int | None = None
     counted_at: float = -math.inf
     cost: int = 0
@@ -99,9 +96,7 @@ class _Scan:
 
 @define(eq=False, repr=False, slots=False)
 class Quotas:
-    """
-    Counts the bytes of each shop at the primary, and checks writes against quotas.
-    """
+    """Counts the bytes of holdings at the primary, and checks writes against quotas."""
 
     _runtime: Runtime
     _holdings: Holdings
@@ -135,11 +130,12 @@ class Quotas:
         """
         if growth <= 0 or growth <= self._left(quota, _Urgency.COUNT_IS_OLD):
             return
-        room = self._left(quota, _Urgency.SHOP_IS_FULL)
+        room = self._left(quota, _Urgency.QUOTA_IS_FULL)
         if growth > room and quota.replaces:
-            room += self._bytes(quota.replaces, _Urgency.SHOP_IS_FULL)
+            room += self._bytes(quota.replaces, _Urgency.QUOTA_IS_FULL)
         if growth > room:
-            raise CapReached(quota.reason)
+            reason = self._runtime.key_owner.wording.over_quota
+            raise CapReached(reason.format(name=quota.name))
 
     def note(self, quota: Quota, growth: int) -> None:
         """Add the growth of a write that has passed all checks."""
@@ -150,21 +146,21 @@ class Quotas:
             count.scan.added += max(growth, 0)
 
     def room(self, quota: Quota) -> int:
-        """Return how many bytes a shop may add, or raise ``NotReady``."""
-        return max(self._left(quota, _Urgency.SHOP_IS_FULL), 0)
+        """Return how many bytes a quota has left, or raise ``NotReady``."""
+        return max(self._left(quota, _Urgency.QUOTA_IS_FULL), 0)
 
-    def usage(self, question: UsageQuestion) -> list[ShopUsage]:
-        """Return what each shop keeps, as far as that is known; this never waits."""
-        shops = [
+    def usage(self, question: UsageQuestion) -> list[QuotaUsage]:
+        """Return the use of each quota, as far as that is known; this never waits."""
+        quotas = [
             {one: self._count(one, has_quota=bool(q.bytes_max)) for one in q.holdings}
             for q in question.quotas
         ]
-        for counts in shops:
+        for counts in quotas:
             for holding, count in counts.items():
                 if self._is_due(count, question.age_max_s):
                     self._enqueue(holding, count, _Urgency.COUNT_IS_OLD)
         self._run_slice()
-        return [_usage_of([*counts.values()]) for counts in shops]
+        return [_usage_of([*counts.values()]) for counts in quotas]
 
     def _left(self, quota: Quota, urgency: _Urgency) -> int:
         return quota.bytes_max - sum([self._bytes(h, urgency) for h in quota.holdings])
@@ -172,9 +168,9 @@ class Quotas:
     def _bytes(self, holding: Holding, urgency: _Urgency) -> int:
         """Return the count of a holding, and renew it if that is due."""
         count = self._count(holding, has_quota=True)
-        is_full = urgency is _Urgency.SHOP_IS_FULL
+        is_full = urgency is _Urgency.QUOTA_IS_FULL
         if self._is_due(count, 0 if is_full else WRITTEN_AGE_MAX_S):
-            # A short list must not wait for the scans of other shops.
+            # A short list must not wait for the scans of other quotas.
             if count.bytes is None or (is_full and count.cost < SLICE_COST):
                 urgency = _Urgency.WRITE_WAITS
             scan = self._enqueue(holding, count, urgency)
@@ -183,7 +179,7 @@ class Quotas:
             if count.scan:
                 self._timer.start(0, self._run_slice)
         if count.bytes is None:
-            raise NotReady("this node is measuring what a shop keeps; try again")
+            raise NotReady("this node is measuring the use of a quota; try again")
         return count.bytes
 
     def _count(self, holding: Holding, *, has_quota: bool) -> _Count:
@@ -256,12 +252,12 @@ class Quotas:
         if scan.urgency is not _Urgency.WRITE_WAITS:
             self._credits[scan.urgency] -= scan.cost - before
         elif count.scan:
-            # Take turns, so that a small shop does not wait for large ones.
+            # Take turns, so that a small holding does not wait for large ones.
             queue[scan] = queue.pop(scan)
         return scan.cost - before
 
 
-def _usage_of(counts: list[_Count]) -> ShopUsage:
+def _usage_of(counts: list[_Count]) -> QuotaUsage:
     sizes = [one.bytes for one in counts if one.bytes is not None]
     total = sum(sizes) if len(sizes) == len(counts) else None
-    return ShopUsage(total, is_counting=any(one.scan for one in counts))
+    return QuotaUsage(total, is_counting=any(one.scan for one in counts))

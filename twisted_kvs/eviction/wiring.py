@@ -78,7 +78,7 @@ class EvictionParts(Parts):
             self.evictions,
         )
 
-        # The limits of links.
+        # The limits for the writes of the owner of keys.
         self.census = Census(runtime, replica, storage, self.victims)
         self.room = Room(
             runtime,

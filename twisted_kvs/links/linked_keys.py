@@ -30,7 +30,7 @@ from twisted_kvs.core.keys.link_rules import (
     Rule,
     rule_of_record,
 )
-from twisted_kvs.core.keys.ownership import KeyOwner, Reservation
+from twisted_kvs.core.keys.ownership import KeyOwner, Reservation, Wording
 from twisted_kvs.core.settings import Settings
 
 from .pause import scope_of
@@ -156,7 +156,16 @@ class LinkOwner(KeyOwner):
 
     records, version_key = SHOPS, SHOPS_VERSION
     forbidden = OwnedByLink
-    keys_in_words = "the keys of links"
+    wording = Wording(
+        keys="the keys of links",
+        writes="mirrors",
+        remedy="delete mirrored keys at their source",
+        # A rule keeps this as its reason, so it has no numbers, which would change.
+        over_quota=(
+            "{name} would exceed its quota at head office; delete some of its data, "
+            "or raise the quota there: kvs link set {name} --quota SIZE"
+        ),
+    )
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings

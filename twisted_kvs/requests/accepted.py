@@ -33,8 +33,8 @@ class Accepted(Struct):
     """
     Distinguishes the request from another one with the same id; see ``digest_of``.
     """
-    is_link: bool
-    """Whether the request has ``LinkOptions``: a link or a restore has made it."""
+    is_from_owner: bool
+    """Whether the request has ``OwnerOptions``."""
     has_lists: bool
     """A copy of ``KeyRequest.has_lists``, which would look at each value again."""
     values: list[NewValue] = []

@@ -9,18 +9,19 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_kvs.core.messages.options import (
     NO_OPTIONS,
     Attempt,
-    LinkOptions,
+    OwnerOptions,
     Placement,
     ReadOptions,
     RequestOptions,
 )
+from twisted_kvs.core.messages.quotas import Holding, Quota
 from twisted_kvs.core.messages.wire_options import WireOptions, from_wire, to_wire
 
 GROUPS: dict[str, type[Struct]] = {
     "read": ReadOptions,
     "placement": Placement,
     "attempt": Attempt,
-    "link": LinkOptions,
+    "owner": OwnerOptions,
 }
 NOT_SENT = {"outlasts_failover"}
 
@@ -47,6 +48,19 @@ class WireOptionsTests(SynchronousTestCase):
         """An older node would refuse a new option, even at its default."""
         self.assertEqual(msgpack.decode(msgpack.encode(to_wire(NO_OPTIONS))), {})
         self.assertEqual(from_wire(WireOptions()), NO_OPTIONS)
+
+    def test_writes_of_the_owner(self) -> None:
+        """They keep the names and the order of fields that protocol 11 has."""
+        quota = Quota("shop7", 100, (Holding("a", ("b",)),))
+        owner = OwnerOptions(is_owner=True, leaves_room=True, quota=quota)
+        self.assertEqual(
+            msgpack.decode(msgpack.encode(to_wire(RequestOptions(owner=owner)))),
+            {
+                "is_owner": True,
+                "for_mirror": True,
+                "quota": ["shop7", 100, [["a", ["b"]]], None],
+            },
+        )
 
     def test_groups_do_not_show_on_the_wire(self) -> None:
         """A node of the last release gets the flat map that it would send itself."""

@@ -15,7 +15,7 @@ So the ``Keyspace`` calls ``Access.check_key`` for each key that a step (a comma
 transaction or script) reads or writes.  At a site's own primary, ``n`` raises
 ``MustLeaveSite``.  The step writes nothing, and the client's node sends it to the
 cluster's primary.  The two clients get 1 and 2.  The same check enforces access tokens,
-majority keys, the keys that a link owns, and the keys of this group (shard).
+majority keys, the keys of an owner, and the keys of this group (shard).
 
 Other checks depend on what a command turns out to do.  ``Keyspace.finish`` calls
 ``check_room``, a change of a TTL calls ``check_renewal``, and a command that must not
@@ -62,11 +62,11 @@ class Access(Struct, gc=False):
     token: AccessToken | None
     """The client's access token; None allows all keys."""
     _is_owner: bool
-    """Whether the step may write the keys that belong to a link."""
+    """Whether the step may write the keys that only their owner may write."""
     needs_room: bool = False
     """
     Whether a command that may add data has run while growth is limited: at the cap
-    (``maxmemory``), in a link's mirror of keys, or under the quota of a shop.
+    (``maxmemory``), in a write that must leave room, or under a quota.
     """
     _is_in_script: bool = False
     _script_has_written: bool = False
@@ -90,7 +90,7 @@ class Access(Struct, gc=False):
         on once it has begun to write, so that workers can drain a full queue.
         """
         rules = self._context.writes
-        if command.writes and (rules.refusal or rules.for_mirror or rules.has_quota):
+        if command.writes and (rules.refusal or rules.leaves_room or rules.has_quota):
             may_go_on = Trait.AT_CAP in command.traits or self._script_has_written
             self.needs_room |= not may_go_on
             if self._is_in_script:
@@ -105,11 +105,11 @@ class Access(Struct, gc=False):
     ) -> None:
         """
         Raise ``CapReached`` if a command that ``needs_room`` has added data at the cap.
-        For a mirror or a quota, note the growth: the node checks it before it writes.
+        For the owner's limits, note the growth: the node checks it before it writes.
         """
         context, growth = self._context, 0
         rules = context.writes
-        notes_growth = rules.for_mirror or rules.has_quota
+        notes_growth = rules.leaves_room or rules.has_quota
         if not (self.needs_room and (rules.refusal or notes_growth)):
             return
         is_state = context.node.key_rules.owner.is_state
@@ -123,12 +123,12 @@ class Access(Struct, gc=False):
                 growth -= readable_bytes(context.state.siblings(key), context.wall_us)
         if notes_growth:
             context.growth += growth
-        if growth > 0 and rules.refusal and not rules.for_mirror:
+        if growth > 0 and rules.refusal and not rules.leaves_room:
             raise rules.refusal.with_traceback(None)
 
     def check_key(self, key: str, right: str) -> None:
         """
-        Check that the access token and the links allow a key, and that the key belongs
+        Check that the access token and the owner allow a key, and that the key belongs
         to this group (shard).
 
         :raises MustLeaveSite: for an ordered key that a script has not declared.

@@ -38,6 +38,17 @@ class Reservation(NamedTuple):
     Empty if clients may write it."""
 
 
+class Wording(NamedTuple):
+    """The owner's words for the errors of a full node, which operators act on."""
+
+    keys: str = "reserved keys"
+    writes: str = "the owner's writes"
+    """The subject of "leave a tenth of the cap free"."""
+    remedy: str = "delete reserved keys"
+    """How to make room for those writes."""
+    over_quota: str = "{name} would exceed its quota"
+
+
 class KeyOwner:
     """What a node asks the owner of keys.  This base class owns none."""
 
@@ -52,7 +63,7 @@ class KeyOwner:
     """Whether a bulk load may write as the owner."""
     forbidden: type[Forbidden] = Forbidden
     """The error for a client that writes a key of the owner."""
-    keys_in_words = "reserved keys"
+    wording = Wording()
 
     def reservations(self, records: Iterable[bytes | None]) -> Iterable[Reservation]:
         """Return the reservations, given the values of all keys under ``records``."""

@@ -190,7 +190,7 @@ class KeyRules:
     def spared_kinds(self) -> list[str]:
         """Name the kinds of spared keys that this node has."""
         kinds = ["majority keys"] * self.has_majority_keys
-        return kinds + [self.owner.keys_in_words] * self.has_owned_keys
+        return kinds + [self.owner.wording.keys] * self.has_owned_keys
 
     def agrees_with(
         self, patterns_mark: int, rules_mark: int, found: Iterable[str]

@@ -16,7 +16,7 @@ from twisted_kvs.core.formats.wire import SiteName, WireVector
 
 from .options import (
     Attempt,
-    LinkOptions,
+    OwnerOptions,
     Placement,
     ReadOptions,
     Repeat,
@@ -68,7 +68,7 @@ class WireOptions(
     origin: Name | None = None
     majority: bool = False
     is_owner: bool = False
-    for_mirror: bool = False
+    leaves_room: bool = msgspec.field(default=False, name="for_mirror")
     asks_room: bool = False
     quota: Quota | None = None
     asks_usage: UsageQuestion | None = None
@@ -83,7 +83,7 @@ NO_WIRE_OPTIONS = WireOptions()
 def to_wire(options: RequestOptions) -> WireOptions:
     """Return the options in the form in which they are sent."""
     read, placement = options.read, options.placement
-    attempt, link = options.attempt, options.link
+    attempt, owner = options.attempt, options.owner
     return WireOptions(
         id=options.id,
         copies=options.copies,
@@ -109,11 +109,11 @@ def to_wire(options: RequestOptions) -> WireOptions:
         unfinished=attempt.unfinished,
         fetch_s=attempt.fetch_s,
         patient=attempt.patient,
-        is_owner=link.is_owner,
-        for_mirror=link.for_mirror,
-        asks_room=link.asks_room,
-        quota=link.quota,
-        asks_usage=link.asks_usage,
+        is_owner=owner.is_owner,
+        leaves_room=owner.leaves_room,
+        asks_room=owner.asks_room,
+        quota=owner.quota,
+        asks_usage=owner.asks_usage,
     )
 
 
@@ -150,9 +150,9 @@ def from_wire(wire: WireOptions) -> RequestOptions:
             fetch_s=wire.fetch_s,
             patient=wire.patient,
         ),
-        link=LinkOptions(
+        owner=OwnerOptions(
             is_owner=wire.is_owner,
-            for_mirror=wire.for_mirror,
+            leaves_room=wire.leaves_room,
             asks_room=wire.asks_room,
             quota=wire.quota,
             asks_usage=wire.asks_usage,

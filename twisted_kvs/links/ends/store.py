@@ -27,7 +27,7 @@ from twisted_kvs.commands.table import KEY_COMMANDS, NODE_COMMANDS
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.errors import BadRequest, KVSError, NotServing, TooLarge
 from twisted_kvs.core.keys.link_rules import RECORDS, Rule
-from twisted_kvs.core.messages.options import LinkOptions, ReadOptions, RequestOptions
+from twisted_kvs.core.messages.options import OwnerOptions, ReadOptions, RequestOptions
 from twisted_kvs.core.messages.quotas import Quota
 from twisted_kvs.core.messages.requests import (
     KEYS_MAX,
@@ -51,10 +51,13 @@ from twisted_kvs.core.messages.results import (
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.versions import etag_of_name
 from twisted_kvs.links.calls.mirrors import Room
+from twisted_kvs.links.linked_keys import LinkOwner
 from twisted_kvs.node_api import NodeApi
 from twisted_kvs.requests.request import SEVERAL_KEYS
 from twisted_kvs.web.messages.database_lists import list_database
 from twisted_kvs.web.messages.names import after_cursor
+
+from .room_questions import ask_quota_room, ask_room
 
 _T = TypeVar("_T")
 _Kind = TypeVar("_Kind", bound=Result)
@@ -137,7 +140,7 @@ class LinkStore:
 
     def _write_options(self, *, for_mirror: bool) -> RequestOptions:
         return RequestOptions(
-            link=LinkOptions(is_owner=True, for_mirror=for_mirror, quota=self.quota)
+            owner=OwnerOptions(is_owner=True, leaves_room=for_mirror, quota=self.quota)
         )
 
     async def read(self, key: str, *, asks_all: bool = False) -> Read:
@@ -168,16 +171,15 @@ class LinkStore:
         Return by about how many bytes a mirror, or another writer, may still grow the
         data.  A stored value takes its key and a few more bytes for each item.
         """
-        return int(
-            min(await self.node.link_questions.room(for_mirror=for_mirror), UNLIMITED)
-        )
+        return int(min(await ask_room(self.node, for_mirror=for_mirror), UNLIMITED))
 
     async def quota_room(self) -> Room:
         """Return what the quota has left."""
         if self.quota is None:
             return Room(UNLIMITED)
-        left = await self.node.link_questions.quota_room(self.quota)
-        return Room(int(min(left, UNLIMITED)), self.quota.reason)
+        left = await ask_quota_room(self.node, self.quota)
+        reason = LinkOwner.wording.over_quota.format(name=self.quota.name)
+        return Room(int(min(left, UNLIMITED)), reason)
 
     async def least_room(self, *, for_mirror: bool) -> Room:
         """Return the room below the cap, or that of the quota if it is no larger."""

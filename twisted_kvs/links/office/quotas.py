@@ -23,6 +23,7 @@ from twisted_kvs.core.messages.quotas import Holding, Quota, UsageQuestion
 from twisted_kvs.links.calls.base import Call, RuleCall
 from twisted_kvs.links.calls.mirrors import Apply
 from twisted_kvs.links.ends.mirrors import MirrorEnd
+from twisted_kvs.links.ends.room_questions import ask_usage
 from twisted_kvs.links.ends.store import LinkStore, shielded
 from twisted_kvs.links.fleet.shops import Shop
 
@@ -84,10 +85,10 @@ async def _ask(
         quotas = tuple(_quota_of(store, one) for one in shops[start:][:SHOPS_MAX])
         for poll in range(polls + 1):
             question = UsageQuestion(quotas, IDLE_AGE_MAX_S if poll else age_max_s)
-            usages = await store.node.link_questions.usage(question)
+            usages = await ask_usage(store.node, question)
             for quota, usage in zip(quotas, usages, strict=True):
                 if usage.bytes is not None:
-                    sizes[quota.shop] = usage.bytes
+                    sizes[quota.name] = usage.bytes
             if poll == polls or not any(one.is_counting for one in usages):
                 break
             await deferLater(store.node.runtime.clock, POLL_S)

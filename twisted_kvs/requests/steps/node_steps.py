@@ -57,7 +57,7 @@ class NodeSteps:
             site=site,
             majority=majority,
         )
-        # Fields also expire in the target of a mirror, even while its link is down.
+        # Fields also expire in keys that only their owner may write.
         routing = replace(routing, is_owner=command is DROP_EXPIRED)
         result = await self._step_requests.request(plans, routing, EMPTY_PAYLOAD)
         if unpack_reply(result.replies[0]) == SentBack.MAJORITY:

@@ -36,7 +36,7 @@ from attrs import define
 from twisted.internet.defer import Deferred, ensureDeferred, fail
 
 from twisted_kvs.commands.steps import StepPlan
-from twisted_kvs.core.messages.options import LinkOptions, RequestOptions
+from twisted_kvs.core.messages.options import OwnerOptions, RequestOptions
 from twisted_kvs.core.messages.results import Rejected, Replied, Result, WriteOutcome
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.requests.budget import Budget
@@ -93,7 +93,7 @@ class StepRequests:
             options = RequestOptions(
                 steps=self._step_sender.steps_of(plans, routing),
                 max_staleness_s=0.0 if pulls else None,
-                link=LinkOptions(is_owner=routing.is_owner),
+                owner=OwnerOptions(is_owner=routing.is_owner),
             )
             return self._step_sender.send(
                 plans,

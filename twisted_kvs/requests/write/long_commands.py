@@ -32,7 +32,7 @@ from twisted_kvs.runtime.environment import Runtime
 
 from .batch import OpenBatch, values_of
 from .batcher import Batcher
-from .link_writes import LinkWrites
+from .owner_writes import OwnerWrites
 from .retries import Retries
 from .step_contexts import StepContexts
 
@@ -71,7 +71,7 @@ class LongCommands:
     _batcher: Batcher
     _step_contexts: StepContexts
     _finished_writes: FinishedWrites
-    _link_writes: LinkWrites
+    _owner_writes: OwnerWrites
 
     async def run(self, request: KeyRequest, step: LongStep) -> LongEdits:
         """Run the commands of a request's first step, in slices."""
@@ -101,7 +101,7 @@ class LongCommands:
 
         values = await step.run(values_to_write)
         if context.growth:
-            self._link_writes.claim(context.growth, request.options)
+            self._owner_writes.claim(context.growth, request.options)
         return LongEdits(
             batch=batch,
             context=context,

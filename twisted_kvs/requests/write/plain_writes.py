@@ -22,7 +22,7 @@ from twisted_kvs.runtime.environment import Runtime
 from .batch import values_of
 from .batcher import Batcher
 from .deletes import Deletes
-from .link_writes import LinkWrites
+from .owner_writes import OwnerWrites
 from .replaced_values import load_replaced
 from .step_contexts import StepContexts
 
@@ -37,7 +37,7 @@ class PlainWrites:
     _long_steps: LongSteps
     _step_contexts: StepContexts
     _deletes: Deletes
-    _link_writes: LinkWrites
+    _owner_writes: OwnerWrites
     _batcher: Batcher
 
     def __attrs_post_init__(self) -> None:
@@ -73,7 +73,7 @@ class PlainWrites:
 
     def _check_owner(self, request: KeyRequest) -> KVSError | None:
         """Return the error for a write to an owned key; steps check this later."""
-        if request.options.steps or request.options.link.is_owner:
+        if request.options.steps or request.options.owner.is_owner:
             return None
         for write in request.writes:
             if not write.checks_only and (
@@ -88,7 +88,7 @@ class PlainWrites:
 
     def _grows_data(self, request: KeyRequest) -> bool:
         """Whether the writes of a request take more space than they free."""
-        if request.options.link.for_mirror:
+        if request.options.owner.leaves_room:
             return False  # ``Room`` decides, once the chunks are in stored form.
         applied = self._replica.antichains.applied
         wall_us, is_state = self._runtime.wall_us(), self._rules.owner.is_state
@@ -97,7 +97,7 @@ class PlainWrites:
             - readable_bytes(applied(write.key), wall_us)
             for write in request.writes
             if not write.checks_only
-            and not (request.options.link.is_owner and is_state(write.key))
+            and not (request.options.owner.is_owner and is_state(write.key))
         )
         return request.has_lists or sum(growths) > 0
 
@@ -131,6 +131,6 @@ class PlainWrites:
         if missing and self._deletes.is_blind(request):
             accepted.values += [(key, None, 0) for key in missing]
             accepted.blind_deletes = len(missing)
-        if accepted.is_link:
-            self._link_writes.claim_values(accepted, batch)
+        if accepted.is_from_owner:
+            self._owner_writes.claim_values(accepted, batch)
         return self._batcher.add(batch, accepted)

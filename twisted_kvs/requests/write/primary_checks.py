@@ -70,7 +70,7 @@ class PrimaryChecks:
 
     def _depends_on_members(self, request: KeyRequest) -> bool:
         """Whether a condition is about a key that any member may have written."""
-        return not request.options.link.is_owner and any(
+        return not request.options.owner.is_owner and any(
             write.expects is not None and not self._is_local(write.key)
             for write in request.writes
         )

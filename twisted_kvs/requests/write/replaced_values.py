@@ -3,8 +3,8 @@ Keeps a batch that replaces many large hashes from blocking its node.
 
 A batch of 20 kB deletes 500 hashes of 4 MB each.  The write of each needs the remains
 of the old value (``core/replica/remains.py``), and to load all would stop the node for
-seconds.  The batch cannot be split, because it is atomic.  Nor can it be refused: a
-mirror or an import would send it again for ever.
+seconds.  The batch cannot be split, because it is atomic.  Nor can it be refused: an
+import would send it again for ever.
 
 So each try of the batch loads a few values, and then fails with ``LoadsReplaced``.  The
 remains stay in the replica's cache.  ``ReplicaWrites`` tries again, with other work in

@@ -41,7 +41,7 @@ class Unchanged(msgspec.Struct, frozen=True):
     """The outcome of a request that has succeeded, and has nothing to write."""
 
     replies: list[bytes]
-    """The replies of its Redis commands, or the answer to a link's question."""
+    """The replies of its Redis commands, or the answer to a question about room."""
 
 
 Unwritten: TypeAlias = Executed | KVSError | Unchanged

@@ -89,9 +89,9 @@ class StepContexts:
                 and placement.site != WHOLE_CLUSTER,
                 refusal=self._evictor.refusal(),
                 converted=request.converted,
-                is_owner=request.options.link.is_owner,
-                for_mirror=request.options.link.for_mirror,
-                has_quota=request.options.link.quota is not None,
+                is_owner=request.options.owner.is_owner,
+                leaves_room=request.options.owner.leaves_room,
+                has_quota=request.options.owner.quota is not None,
                 pushes=_pushes_of(request),
             ),
             pops=PopRules(

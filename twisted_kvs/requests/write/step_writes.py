@@ -25,7 +25,7 @@ from twisted_kvs.runtime.environment import Runtime
 
 from .batch import OpenBatch, values_of
 from .batcher import Batcher
-from .link_writes import LinkWrites
+from .owner_writes import OwnerWrites
 from .step_contexts import StepContexts
 
 _T = TypeVar("_T")
@@ -40,7 +40,7 @@ class StepWrites:
     _pop_server: BlockedPopServer
     _long_steps: LongSteps
     _step_contexts: StepContexts
-    _link_writes: LinkWrites
+    _owner_writes: OwnerWrites
     _batcher: Batcher
 
     def add(self, accepted: Accepted) -> bool:
@@ -84,7 +84,7 @@ class StepWrites:
             is_alone=self._long_steps.may_become_long(request),
         )
         if context.growth:
-            self._link_writes.claim(context.growth, request.options)
+            self._owner_writes.claim(context.growth, request.options)
         accepted.record_list_reads(context.list_reads)
         accepted.makes_ids = context.makes_ids
         accepted.makes_entry_ids = context.makes_entry_ids

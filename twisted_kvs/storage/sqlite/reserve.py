@@ -69,8 +69,8 @@ size for its tombstones.  All groups together take at most an eighth of the disk
 LOW_BALLASTS, RECOVERED_BALLASTS = 1.5, 1.75
 """The usable space counts as low below the first number of ballasts, and until it
 reaches the second."""
-MIRRORS_LEAVE_BALLASTS = 2.5
-"""The mirrors of links add no data below this usable space, so that other writers still
+LEFT_BALLASTS = 2.5
+"""Writes that leave room add no data below this usable space, so that others still
 have a whole ballast."""
 NEAR_BYTES, NEAR_BALLASTS = 1024 * MIB, 4
 """The store keeps a ballast if the free space is below these bytes plus this many
@@ -153,9 +153,9 @@ class Reserve:
             self._peak_usable, self._usable + max(0, self._used - self._least_used)
         )
 
-    def spare_bytes(self, *, for_mirror: bool) -> float:
+    def spare_bytes(self, *, leaves_room: bool) -> float:
         """Return about how much a writer may add; infinite on a disk with much room."""
-        ballasts = MIRRORS_LEAVE_BALLASTS if for_mirror else LOW_BALLASTS
+        ballasts = LEFT_BALLASTS if leaves_room else LOW_BALLASTS
         spare = self._usable - ballasts * self._full_size
         return spare if self.is_nearly_full else math.inf
 

@@ -17,7 +17,7 @@ from twisted_kvs.commands.table import CATALOG, IMPORT
 from twisted_kvs.core.causality import actor_name
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.formats.functions import Library
-from twisted_kvs.core.messages.options import LinkOptions, ReadOptions, RequestOptions
+from twisted_kvs.core.messages.options import OwnerOptions, ReadOptions, RequestOptions
 from twisted_kvs.core.messages.requests import (
     LISTED_MAX,
     NOTHING_TO_DELETE,
@@ -130,7 +130,7 @@ class NodeTarget:
         Write keys as their owner, for a hook.  The load's later writes depend on
         these, so no replica shows them in the opposite order.
         """
-        await self._change(writes, RequestOptions(link=LinkOptions(is_owner=True)))
+        await self._change(writes, RequestOptions(owner=OwnerOptions(is_owner=True)))
 
     async def change(
         self,
@@ -144,7 +144,7 @@ class NodeTarget:
             RequestOptions(
                 id=name,
                 hidden=dict(hidden) or None,
-                link=LinkOptions(is_owner=is_owner),
+                owner=OwnerOptions(is_owner=is_owner),
             ),
         )
 

@@ -1,6 +1,6 @@
 """
-Measures by how many bytes a mirror's batch would grow the data that counts for the cap.
-A mirror copies keys from another cluster, and ``LinkWrites`` limits its growth.
+Measures by how many bytes a batch would grow the data that counts for the cap, so that
+``OwnerWrites`` can limit the growth.
 
 The length of a write does not tell that.  A hash of 900 short fields has 13 kB in a
 request, and 29 kB in the store.  Compared with the stored value, it could double before
@@ -34,7 +34,7 @@ ROWS_MAX = 8 * OUTLINES_MAX
 
 
 @define(eq=False, repr=False)
-class MirrorGrowth:
+class StoredGrowth:
     """Compares new values with those that this replica has."""
 
     _owner: KeyOwner
@@ -44,7 +44,7 @@ class MirrorGrowth:
     def of(self, accepted: Accepted, batch: OpenBatch) -> int:
         """
         Return the growth in bytes; negative if the writes free more than they take.
-        The records of links do not count.
+        The owner's state does not count.
         """
         is_state = self._owner.is_state
         values = [one for one in accepted.values if not is_state(head_of(one[0]))]
