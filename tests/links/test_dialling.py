@@ -17,13 +17,21 @@ from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import directlyProvides
 
 from tests.memory_network import MemoryNetwork
+from twisted_kvs.cli.admin.certificate_authority import (
+    Authority,
+    load_key,
+    make_ca,
+    make_key,
+)
 from twisted_kvs.core.errors import BadConfiguration, PeerUnreachable, TooLarge
 from twisted_kvs.core.keys.link_rules import Rule
+from twisted_kvs.core.release import RELEASE
 from twisted_kvs.links.calls import gzip_messages
 from twisted_kvs.links.calls.ends import Closed, RequestTooLarge
 from twisted_kvs.links.calls.mirrors import Follow, Page
 from twisted_kvs.links.calls.queues import Accept, Batch, LastReceived
 from twisted_kvs.links.link_file import LinkFile
+from twisted_kvs.links.shop.dialling import connection
 from twisted_kvs.links.shop.dialling.remote_office import RemoteOffice
 from twisted_kvs.links.shop.ways import Way
 from twisted_kvs.peers.sockets.tls import OneProtocol, TlsServer
@@ -46,11 +54,18 @@ def answer(status: int, body: bytes = b"", *lines: str) -> bytes:
     return "\r\n".join(head).encode() + body
 
 
+def text_of(ca: trustme.CA) -> str:
+    """Return the certificate of a CA."""
+    return ca.cert_pem.bytes().decode()
+
+
 GOOD = answer(200, gzip.compress(b"[]"))
 
 
 class Network(MemoryNetwork):
-    """A network in which each name has the address ``HOST``."""
+    """A network in which each name has the same ``addresses``."""
+
+    addresses: tuple[str, ...] = (HOST,)
 
     def __init__(self) -> None:
         super().__init__()
@@ -60,7 +75,8 @@ class Network(MemoryNetwork):
         self, receiver: Any, _: str, portNumber: int, **__: Any
     ) -> None:
         receiver.resolutionBegan(None)
-        receiver.addressResolved(IPv4Address("TCP", HOST, portNumber))
+        for address in self.addresses:
+            receiver.addressResolved(IPv4Address("TCP", address, portNumber))
         receiver.resolutionComplete()
 
 
@@ -194,8 +210,49 @@ class PatienceTests(DialCase):
         )
 
 
+class NameTests(DialCase):
+    """A name of head office has several addresses, or none."""
+
+    def test_a_silent_address_delays_only_the_first_connection(self) -> None:
+        self.net.addresses = "10.0.0.9", HOST
+        self.net.dropped.add(("10.0.0.9", 80))
+        asking = self.ask()
+        self.wait(12)
+        self.send(GOOD)
+        self.assertEqual(self.successResultOf(asking), [])
+        self.office.close()
+        self.succeed()
+
+    def test_an_address_that_accepts_and_fails_is_left(self) -> None:
+        self.net.addresses = HOST, "10.0.0.9"
+        self.net.listen("10.0.0.9", 80, OneProtocol(other := Far()))
+        asking = self.ask()
+        self.send(answer(502))
+        self.reason(asking)
+        self.ask()
+        self.assertIn(b"POST", other.heard)
+
+    def test_an_unknown_name_is_looked_up_again(self) -> None:
+        self.net.addresses = ()
+        self.assertIn("not found in DNS", self.reason(self.ask()))
+        self.net.addresses = (HOST,)
+        self.wait(1)
+        self.succeed()
+
+
 class WebServerTests(DialCase):
     """A web server or load balancer stands before head office."""
+
+    def test_each_request_names_the_program(self) -> None:
+        """Web firewalls refuse a request without ``User-Agent``."""
+        self.succeed()
+        ensureDeferred(self.office.identities_at(Way("http://new:80", "")))
+        self.net.advance(0.5)
+        self.dial("https://office:443", proxy=parse_link_proxy(PROXY))
+        self.ask()
+        line = f"\r\nUser-Agent: twisted-kvs/{RELEASE}\r\n".encode()
+        found = [end.heard.split()[0] for end in self.ends if line in end.heard]
+        self.assertEqual(found, [b"POST", b"GET", b"CONNECT"])
 
     def test_too_large(self) -> None:
         """A 413 ends the upload, even with a broken page, and cuts nothing else."""
@@ -291,6 +348,22 @@ class ProxyTests(DialCase):
         self.net.stop(HOST, 80)
         self.assertIn("to the proxy: connection refused", self.reason(self.ask()))
 
+    def test_a_login_that_a_link_lacks_is_named(self) -> None:
+        """The password is blamed only if the proxy offers Basic."""
+        for url in "https://office:443", "http://office:80":
+            self.dial(url, proxy=parse_link_proxy(PROXY))
+            for offers, words in (
+                (["Negotiate", "NTLM"], "by Negotiate or NTLM, but .* only Basic"),
+                (['Digest realm="a, Basic b", qop=auth'], "by Digest, but"),
+                (["NTLM TlRMTVNTUAACAAAA=="], "by NTLM, but"),
+                (['NTLM, basic realm="a"'], "user name and password"),
+                (["NTLM", "Basic"], "user name and password"),
+            ):
+                asking = self.ask()
+                lines = (f"Proxy-Authenticate: {one}" for one in offers)
+                self.send(answer(407, b"", *lines))
+                self.assertRegex(self.reason(asking), words)
+
     def test_https_proxy(self) -> None:
         """The usual variable is ignored, and a failure points to the setting."""
         self.dial(environ={"https_proxy": "http://till:secret@other:3128"})
@@ -370,18 +443,78 @@ class ProbeTests(DialCase):
 
 
 class CertificateTests(DialCase):
-    """The shop refuses a certificate, sends no token, and says why."""
+    """The shop takes what nodes take; else it sends no token, and says why."""
 
-    def refusal(self, ca: trustme.CA, certificate: trustme.LeafCert) -> str:
+    def serve(self, certificate: trustme.LeafCert) -> Any:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         certificate.configure_cert(context)
-        server: Any = TlsServer(self._accept(), lambda: context, refuse=None)
-        self.net.listen(HOST, 443, OneProtocol(server))
-        self.dial("https://office.example:443", ca.cert_pem.bytes().decode())
+        return TlsServer(self._accept(), lambda: context, refuse=None)
+
+    def ask_at(self, host: str, ca: str, certificate: trustme.LeafCert) -> Any:
+        self.net.listen(HOST, 443, OneProtocol(self.serve(certificate)))
+        self.dial(f"https://{host}:443", ca)
         asking = self.ask()
         self.wait(1)
+        return asking
+
+    def assert_accepts(self, host: str, ca: str, leaf: trustme.LeafCert) -> None:
+        asking = self.ask_at(host, ca, leaf)
+        self.send(GOOD)
+        self.assertEqual(self.successResultOf(asking), [])
+
+    def refusal(self, ca: trustme.CA, certificate: trustme.LeafCert) -> str:
+        asking = self.ask_at("office.example", text_of(ca), certificate)
         self.assertEqual(self.ends[-1].heard, b"")
         return self.reason(asking)
+
+    def test_each_name_of_a_node(self) -> None:
+        now, key = datetime.now(UTC), make_key()
+        ca = make_ca(load_key(key), now)
+        authority = Authority(ca, load_key(key), now)
+        for host in "head_office", "_a.b_", "ab--c.1x", "xn--0", "A" * 63, "a.", HOST:
+            issued = authority.certify(load_key(key), [host.lower().rstrip(".")])
+            self.assert_accepts(host, ca.decode(), trustme.LeafCert(key, issued, []))
+
+    def test_an_issuing_ca_needs_no_root(self) -> None:
+        issuing = trustme.CA().create_child_ca()
+        self.assert_accepts("office", text_of(issuing), issuing.issue_cert("office"))
+
+    def test_a_damaged_second_ca_leaves_the_first_in_use(self) -> None:
+        """``kvs link add`` of 0.9.0 has written such files."""
+        ca = trustme.CA()
+        text = text_of(ca) + text_of(trustme.CA())[:-2]
+        self.assert_accepts("office", text, ca.issue_cert("office"))
+
+    def test_through_a_proxy(self) -> None:
+        """The certificate needs the name of head office, not that of the proxy."""
+        ca, proxy = trustme.CA(), parse_link_proxy("http://proxy:80")
+        for name in "office", "proxy":
+            self.dial("https://office:443", text_of(ca), proxy=proxy)
+            asking, tunnel = self.ask(), self.ends[-1]
+            server = self.serve(ca.issue_cert(name))
+            server.makeConnection(tunnel.transport)
+            self.patch(tunnel, "dataReceived", server.dataReceived)
+            tunnel.transport.write(b"HTTP/1.1 200 OK\r\n\r\n")
+            self.wait(1)
+            if name == "office":
+                self.send(GOOD)
+                self.assertEqual(self.successResultOf(asking), [])
+            else:
+                self.assertIn("lacks the name office", self.reason(asking))
+
+    def test_an_unexpected_error_is_the_reason(self) -> None:
+        def fail(*_: object) -> None:
+            raise MemoryError("no executable memory")
+
+        self.patch(connection, "TlsClient", fail)
+        ca = trustme.CA()
+        said = self.refusal(ca, ca.issue_cert("office.example"))
+        self.assertIn("unexpected MemoryError: no executable memory", said)
+
+    def test_a_name_only_in_the_subject(self) -> None:
+        ca = trustme.CA()
+        said = self.refusal(ca, ca.issue_cert(HOST, common_name="office.example"))
+        self.assertIn("lacks the name office.example", said)
 
     def test_another_name(self) -> None:
         """The reason has the address, and the names of the certificate."""
@@ -402,3 +535,9 @@ class CertificateTests(DialCase):
         self.assertRegex(said, "not valid before 2999-01-02 00:00 UTC.*shop's clock")
         said = self.refusal(ca, ca.issue_cert(name, not_after=past))
         self.assertRegex(said, "has expired at 2020-01-02 00:00 UTC.*shop's clock")
+
+    def test_an_expired_ca(self) -> None:
+        key, then = make_key(), datetime(2001, 1, 2, tzinfo=UTC)
+        ca = trustme.CA.from_pem(make_ca(load_key(key), then), key)
+        said = self.refusal(ca, ca.issue_cert("office.example"))
+        self.assertIn("the certificate of its CA has expired at 2010-12-31", said)

@@ -62,7 +62,8 @@ class FileTests(SynchronousTestCase):
         """A missing, empty, truncated or other file stops the node at its start."""
         self.assertIn("expected a readable file", self.refusal(None))
         self.assertIn("it is empty", self.refusal("\n"))
-        for text in self.text[:-20], self.text * 2, self.file.token, "[" * 10_000:
+        deep = self.changed(later=None).replace("null", "[" * 10**5 + "]" * 10**5)
+        for text in self.text[:-20], self.text * 2, self.file.token, "[" * 10_000, deep:
             self.assertIn("expected the output of kvs link add", self.refusal(text))
 
     def test_wrapped_lines(self) -> None:
@@ -81,6 +82,11 @@ class FileTests(SynchronousTestCase):
             ("valid certificate", self.changed(ca=self.file.ca[:-100])),
             ("allow: got '', expected", self.changed(allow=[""])),
             ("allow: got 'stock:*', expected", self.changed(allow=["stock:*"])),
+            ("'allowed', expected 'allow'", self.changed(allowed=["stock:"])),
+            ("'CA', expected 'ca'", self.text.replace('"ca"', '"CA"')),
+            ("'office-ca', expected", self.text.replace('"ca"', '"office-ca"')),
+            ("'push' inside rules", self.changed(push=["stock:"])),
+            ("rules: got the field 'pulls'", self.text.replace('"pull"', '"pulls"')),
             ("0 rules", self.changed(rules={"name": "shop7"})),
         ):
             self.assertIn(words, self.refusal(text))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 import click
@@ -13,6 +14,7 @@ from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.core.keys.link_rules import KINDS, SHOP, Rule
 
 from .client_options import BadInput
+from .terminal import warn
 
 _RULE_OPTIONS = {
     "--pull PREFIX": "Mirror these keys of head office in the shop, where they are "
@@ -124,15 +126,15 @@ def parse_office(values: Sequence[str], *, tls: bool | None) -> dict[str, NodeAd
 
 
 def read_ca(path: str) -> str:
-    """Return the certificates in a file, which shops are to trust."""
-    from twisted_kvs.links.link_file import parse_certificates
-    from twisted_kvs.pem import normal_pem
+    """Return the certificates in a file, if shops can use all of them."""
+    from twisted_kvs.links.authorities import bundle_of, doubts, why_unusable
     from twisted_kvs.service.configuration.text_files import read_text
 
     text = read_text(path)
     if "PRIVATE KEY" in text:
         raise BadConfiguration(f"{path} has a private key; expected only certificates")
-    begun = normal_pem(text.encode(errors="replace")).count(b"-----BEGIN CERTIFICATE")
-    if len(parse_certificates(text)) < begun:
-        raise BadConfiguration(f"{path} has a certificate that is cut off")
-    return text
+    if why := why_unusable(text, time.time()):
+        raise BadConfiguration(f"{path} has {why}")
+    for doubt in doubts(text):
+        warn(f"{path}: {doubt}")
+    return b"".join(bundle_of(text).certificates).decode(errors="replace")

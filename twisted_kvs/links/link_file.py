@@ -5,23 +5,24 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Iterable
+from difflib import get_close_matches
 from typing import Annotated
 from urllib.parse import urlsplit
 
 import msgspec
-from twisted.internet.ssl import Certificate
 
 from twisted_kvs.core.errors import BadConfiguration
-from twisted_kvs.core.keys.link_rules import RULES_MAX, LinkRules, Rule
-from twisted_kvs.pem import certificates_in
+from twisted_kvs.core.keys.link_rules import KINDS, RULES_MAX, LinkRules, Rule
 from twisted_kvs.service.configuration.text_files import read_text
 
+from .authorities import bundle_of
 from .calls.reports import REPORT_S, Route
 
 URL_PATH = r"(/[A-Za-z0-9._~%+@:=-]+)*"
 """The path under which a web server passes requests on to head office."""
 URL_CHARACTERS_MAX = 500
 _URL = rf"^https?://(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+)(:[0-9]{{1,5}})?{URL_PATH}\Z"
+_Fields = dict[str, msgspec.Raw]
 
 
 class LinkFile(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
@@ -57,23 +58,6 @@ class LinkFile(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
         # A mail program or an editor may turn this into an ordinary space.
         return text.replace("\N{NO-BREAK SPACE}", "\\u00a0")
 
-    def certificates(self) -> list[Certificate]:
-        """Return the certificates in ``ca``, or raise ``BadConfiguration``."""
-        return parse_certificates(self.ca)
-
-
-def parse_certificates(ca: str) -> list[Certificate]:
-    """Return the certificates in a text, or raise ``BadConfiguration``."""
-    try:
-        parsed = [
-            *map(Certificate.loadPEM, certificates_in(ca.encode(errors="replace")))
-        ]
-    except Exception:  # pyOpenSSL and cryptography have errors of their own.
-        parsed = []
-    if ca and not parsed:
-        raise BadConfiguration("got a CA without a valid certificate, expected PEM")
-    return parsed
-
 
 def _is_address(url: str) -> bool:
     if len(url) > URL_CHARACTERS_MAX or not re.match(_URL, url):
@@ -93,7 +77,16 @@ def check_route(route: Route) -> None:
             )
     if "PRIVATE KEY" in route.ca:
         raise BadConfiguration("got a private key, expected only certificates")
-    parse_certificates(route.ca)
+    _check_has_certificate(route.ca)
+
+
+def _check_has_certificate(ca: str) -> None:
+    """
+    Raise unless a CA is empty, or of some use.  ``kvs link`` refuses a CA with any
+    fault, but that of 0.9.0 has not, and its shops must go on.
+    """
+    if ca and not bundle_of(ca).certificates:
+        raise BadConfiguration("got a CA without a valid certificate, expected PEM")
 
 
 def check_allowed(prefixes: Iterable[str], field: str) -> None:
@@ -108,17 +101,41 @@ def check_allowed(prefixes: Iterable[str], field: str) -> None:
 
 def parse_link_file(text: str) -> LinkFile:
     """Return the content of a file, or raise ``BadConfiguration``."""
+    content = text.encode(errors="replace")
     try:
-        file = msgspec.json.decode(text.encode(errors="replace"), type=LinkFile)
+        file = msgspec.json.decode(content, type=LinkFile)
     except (msgspec.DecodeError, RecursionError) as error:
         reason = (_find_wrap(text) or str(error)) if text.strip() else "it is empty"
         raise BadConfiguration(
             f"got an invalid file ({reason}), expected the output of kvs link add"
         ) from None
+    _check_fields(msgspec.json.decode(content, type=_Fields))
     file.rules.check()
     check_allowed(file.allow or (), "allow")
-    file.certificates()
+    _check_has_certificate(file.ca)
     return file
+
+
+def _check_fields(fields: _Fields) -> None:
+    """
+    Refuse a field that an operator has misnamed or misplaced.  With ``CA`` for ``ca``,
+    the shop would trust all public CAs.  Other fields may be those of a later release.
+    """
+    of_file, of_rules = LinkFile.__struct_fields__, LinkRules.__struct_fields__
+    for name in msgspec.json.decode(fields["rules"], type=_Fields):
+        if name not in of_rules:
+            raise BadConfiguration(
+                f"rules: got the field {name!r:.100}, expected {', '.join(of_rules)}"
+            )
+    for name in fields:
+        words = re.split(r"[\W_]+", name.lower())
+        meant = get_close_matches(name.lower(), (*of_file, *KINDS), n=1, cutoff=0.75)
+        meant += ["ca"] * ("ca" in words and "ca" not in fields)
+        if meant and name not in of_file:
+            where = " inside rules" * (meant[0] in KINDS)
+            raise BadConfiguration(
+                f"got the field {name!r:.100}, expected {meant[0]!r}{where}"
+            )
 
 
 def _find_wrap(text: str) -> str:

@@ -21,7 +21,7 @@ from twisted.internet.ssl import (
 )
 from twisted.protocols.tls import TLSMemoryBIOFactory, TLSMemoryBIOProtocol
 
-from twisted_kvs.pem import certificates_in
+from twisted_kvs.pem import read_bundle
 
 from . import tls
 from .pool import NO_TLS, OTHER_NAME, UNTRUSTED, VERIFY_FAILED
@@ -45,7 +45,8 @@ def _cached_options(
 ) -> IOpenSSLClientConnectionCreator:
     if ca is None:
         return optionsForClientTLS(host)
-    texts = certificates_in(Path(ca).read_bytes())
+    blocks = read_bundle(Path(ca).read_bytes()).certificates
+    texts = [one for one in blocks if b" TRUSTED " not in one[:30]]  # Twisted cannot.
     root = trustRootFromCertificates([Certificate.loadPEM(text) for text in texts])
     return optionsForClientTLS(host, trustRoot=root)
 

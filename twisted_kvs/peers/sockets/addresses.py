@@ -6,8 +6,8 @@ Invariants:
 * There is at most one lookup per host name at a time.
 * Once a name was resolved its addresses can be used without waiting, even if later
   lookups hang or fail.
-* Lookups do not use the reactor's thread pool: if DNS is unreachable they would soon
-  block all of its threads.
+* Lookups of peers do not use the reactor's thread pool: if DNS is unreachable they
+  would soon block all of its threads.
 """
 
 from __future__ import annotations
@@ -18,9 +18,18 @@ import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.defer import Deferred, fail, succeed
-from twisted.internet.interfaces import IReactorFromThreads, IReactorTime
+from twisted.internet.interfaces import (
+    IAddress,
+    IHostResolution,
+    IReactorFromThreads,
+    IReactorPluggableNameResolver,
+    IReactorTime,
+    IResolutionReceiver,
+)
 from twisted.python.failure import Failure
+from zope.interface import implementer
 
 from twisted_kvs.core.errors import PeerUnreachable
 
@@ -176,6 +185,33 @@ def thread_lookup(reactor: IReactorFromThreads) -> Lookup:
         return lookup
 
     return look_up
+
+
+def reactor_lookup(reactor: IReactorPluggableNameResolver) -> Lookup:
+    """Return a lookup by the reactor's resolver; a shop needs one name at a time."""
+
+    def look_up(host: str) -> Deferred[list[str]]:
+        reactor.nameResolver.resolveHostName(found := _Resolution(), host, 0)
+        return found.complete
+
+    return look_up
+
+
+@implementer(IResolutionReceiver)
+class _Resolution:
+    def __init__(self) -> None:
+        self._addresses: dict[str, None] = {}
+        self.complete: Deferred[list[str]] = Deferred()
+
+    def resolutionBegan(self, resolutionInProgress: IHostResolution) -> None:
+        """Do nothing, since a lookup is never cancelled."""
+
+    def addressResolved(self, address: IAddress) -> None:
+        if isinstance(address, IPv4Address | IPv6Address):
+            self._addresses[address.host] = None
+
+    def resolutionComplete(self) -> None:
+        self.complete.callback([*self._addresses])
 
 
 def _is_ip(host: str) -> bool:

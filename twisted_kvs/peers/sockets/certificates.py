@@ -18,7 +18,7 @@ from twisted.logger import Logger
 
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.metrics import Metric, gauge
-from twisted_kvs.pem import for_openssl
+from twisted_kvs.pem import Bundle, for_openssl, read_bundle, read_pem
 from twisted_kvs.runtime.clock import seconds
 
 RETRY_S = 1.0
@@ -141,11 +141,8 @@ def _read(files: TlsFiles) -> _Contexts:
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     # Without renegotiation a write never waits for the other end.
     server.options |= ssl.OP_NO_RENEGOTIATION
-    client = _client(partial_chain=True)
-    _check_pem("KVS_TLS_CERT (--tls-cert)", files.certificate, "a certificate")
-    _check_pem("KVS_TLS_CA (--tls-ca)", files.authorities, "certificates")
-    with for_openssl(files.authorities) as authorities:
-        client.load_verify_locations(authorities)
+    _check_certificate(files.certificate)
+    client = client_context(_read_authorities(files.authorities))
     try:
         with for_openssl(files.certificate) as chain, for_openssl(files.key) as key:
             # Pass an empty password, or OpenSSL would ask for one on the terminal.
@@ -169,13 +166,24 @@ def _read(files: TlsFiles) -> _Contexts:
     return _Contexts(server, client, expires)
 
 
-def _client(*, partial_chain: bool) -> ssl.SSLContext:
-    """:param partial_chain: whether a trust anchor may be other than a root CA."""
+def client_context(
+    authorities: Bundle | None, *, partial_chain: bool = True
+) -> ssl.SSLContext:
+    """
+    Return the context with which a node dials a peer, or a shop its head office.
+
+    :param authorities: the CAs to trust; None: those of the system.
+    :param partial_chain: whether a trust anchor may be other than a root CA.
+    """
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     # Check no host name: nodes have many, and their signed messages say who they are.
     client.check_hostname = False
     if partial_chain:
         client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    if authorities is None:
+        client.load_default_certs()
+    else:
+        authorities.add_to(client)
     return client
 
 
@@ -230,10 +238,8 @@ def _expires(server: ssl.SSLContext, client: ssl.SSLContext) -> float:
 
 
 def _trusting(authorities: set[bytes], *, partial_chain: bool) -> ssl.SSLContext:
-    client = _client(partial_chain=partial_chain)
-    if authorities:
-        client.load_verify_locations(cadata=b"".join(sorted(authorities)))
-    return client
+    blocks = (ssl.DER_cert_to_PEM_cert(one).encode() for one in sorted(authorities))
+    return client_context(Bundle(tuple(blocks), ""), partial_chain=partial_chain)
 
 
 def _chain(server: ssl.SSLContext, client: ssl.SSLContext) -> dict[bytes, int]:
@@ -248,15 +254,26 @@ def _chain(server: ssl.SSLContext, client: ssl.SSLContext) -> dict[bytes, int]:
     }
 
 
-def _check_pem(setting: str, path: str, content: str) -> None:
+def _check_certificate(path: str) -> None:
     try:
         with for_openssl(path) as readable:
             ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(readable)
     except OSError as error:
         raise BadConfiguration(
-            f"{setting}: got {path!r} ({_reason(error)}), expected a PEM file with "
-            f"{content}"
+            f"KVS_TLS_CERT (--tls-cert): got {path!r} ({_reason(error)}), expected a "
+            "PEM file with a certificate"
         ) from None
+
+
+def _read_authorities(path: str) -> Bundle:
+    try:
+        (bundle := read_bundle(read_pem(path))).check()
+    except (OSError, BadConfiguration) as error:
+        raise BadConfiguration(
+            f"KVS_TLS_CA (--tls-ca): got {path!r} ({_reason(error)}), expected a PEM "
+            "file with certificates"
+        ) from None
+    return bundle
 
 
 def _reason(error: Exception) -> str:

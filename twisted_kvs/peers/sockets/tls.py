@@ -63,7 +63,8 @@ class TlsConnection:
     """Whether the TLS handshake is complete."""
     _has_ended = False
     """Whether either end has closed TLS; then nothing more can be sent."""
-    _problem: ssl.SSLError | None = None
+    problem: ssl.SSLError | None = None
+    """The error that has ended TLS."""
 
     def __init__(self, protocol: Any) -> None:
         self._protocol = protocol
@@ -85,8 +86,10 @@ class TlsConnection:
     def connectionMade(self) -> None:
         self._protocol.makeConnection(self)
 
-    def begin(self, context: ssl.SSLContext, *, is_server: bool) -> None:
-        self._tls = context.wrap_bio(self._incoming, self._outgoing, is_server)
+    def begin(
+        self, context: ssl.SSLContext, *, is_server: bool, host: str | None = None
+    ) -> None:
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, is_server, host)
         self._advance()
 
     def dataReceived(self, data: bytes) -> None:
@@ -119,7 +122,7 @@ class TlsConnection:
         except ssl.SSLWantReadError:
             pass
         except ssl.SSLError as error:
-            self._problem = error
+            self.problem = error
             self._end()
         self._flush()
 
@@ -243,17 +246,21 @@ class TlsServer(TlsConnection):
             super().dataReceived(data)
 
 
-class _TlsClient(TlsConnection):
-    """An outgoing TLS connection to a peer."""
+class TlsClient(TlsConnection):
+    """An outgoing TLS connection to a peer, or to head office."""
 
-    def __init__(self, protocol: Any, context: ssl.SSLContext) -> None:
+    def __init__(
+        self, protocol: Any, context: ssl.SSLContext, host: str | None = None
+    ) -> None:
+        """:param host: the name to ask for, and to check if the context does that."""
         super().__init__(protocol)
-        self._context = context
+        self._context, self._host = context, host
         self.secured: Deferred[None] = Deferred()
+        """Fires after the handshake, or fails with ``TlsFailed``."""
 
     def connectionMade(self) -> None:
         super().connectionMade()
-        self.begin(self._context, is_server=False)
+        self.begin(self._context, is_server=False, host=self._host)
 
     def secured_now(self) -> None:
         self.secured.callback(None)
@@ -261,7 +268,7 @@ class _TlsClient(TlsConnection):
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         super().connectionLost(reason)
         if not self.secured.called:
-            self.secured.errback(TlsFailed(_explain(self._problem)))
+            self.secured.errback(TlsFailed(_explain(self.problem)))
 
 
 class OneProtocol(Factory):
@@ -285,7 +292,7 @@ async def connect_secured(
     :raises TlsFailed: if the other end accepts the connection, but not TLS, or if its
         certificate is not valid.
     """
-    client = _TlsClient(protocol, context)
+    client = TlsClient(protocol, context)
     await endpoint.connect(OneProtocol(client))
     try:
         await client.secured

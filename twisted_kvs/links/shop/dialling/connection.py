@@ -1,32 +1,42 @@
 """
 One connection of a shop to head office: TCP, perhaps a proxy, perhaps TLS, and HTTP.
 
-It counts the bytes that move below TLS, since one TLS record takes 8 s at 16 kbit/s.
-Twisted's ``Agent`` would hide which connection carries a request, so this uses the
-protocol below it.
+TLS and the addresses of names are those of the nodes (``peers/sockets/``), so a shop
+takes the same names and CAs.  Twisted's own endpoint refuses a name with an underscore,
+and its TLS needs executable memory, which ``deploy/kvs.service`` forbids.
+
+A connection counts the bytes that move below TLS, since one TLS record takes 8 s at 16
+kbit/s.  Twisted's ``Agent`` would hide which connection carries a request, so this uses
+the protocol below it.
 """
 
 from __future__ import annotations
 
+import os
 import re
+import ssl
 from collections import deque
+from contextlib import suppress
+from functools import lru_cache
 from typing import Any, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
-from twisted.internet.endpoints import HostnameEndpoint
+from twisted.internet.endpoints import TCP4ClientEndpoint, TCP6ClientEndpoint
 from twisted.internet.protocol import Protocol, connectionDone
-from twisted.internet.ssl import optionsForClientTLS, trustRootFromCertificates
-from twisted.protocols.tls import TLSMemoryBIOFactory
 from twisted.python.failure import Failure
 from twisted.web import client
 from twisted.web.client import URI, ResponseDone
 from twisted.web.http import PotentialDataLoss
 from twisted.web.http_headers import Headers
 
-from twisted_kvs.links.link_file import parse_certificates
+from twisted_kvs.core.errors import PeerUnreachable
+from twisted_kvs.core.release import RELEASE
+from twisted_kvs.links.authorities import bundle_of
 from twisted_kvs.links.shop.ways import Way
+from twisted_kvs.peers.sockets.addresses import AddressBook
+from twisted_kvs.peers.sockets.certificates import client_context
 from twisted_kvs.peers.sockets.direct_send import EagerSender
-from twisted_kvs.peers.sockets.tls import PATIENT, OneProtocol
+from twisted_kvs.peers.sockets.tls import PATIENT, OneProtocol, TlsClient, TlsFailed
 from twisted_kvs.service.configuration.link_proxy import LinkProxy
 from twisted_kvs.web.link_api import GZIP, PATH
 
@@ -39,6 +49,9 @@ _PACKET_BYTES = 1000
 """A request up to this size passes a line that drops large packets."""
 _TUNNEL_HEAD_BYTES_MAX = 16 * 1024
 _STATUS_LINE = re.compile(rb"HTTP/1\.[01] ([0-9]{3})")
+_CHALLENGE = re.compile(r"(?im)^proxy-authenticate:(.*)")
+_USER_AGENT = f"twisted-kvs/{RELEASE}".encode()
+"""Web firewalls refuse a request without one."""
 # Neither name is in the module's ``__all__``.
 _HttpClient, _Request = (vars(client)[n] for n in ("HTTP11ClientProtocol", "Request"))
 _T = TypeVar("_T")
@@ -53,12 +66,18 @@ class OfficeConnection(Protocol):
 
     transport: Any
 
-    def __init__(self, way: Way, proxy: LinkProxy | None, reactor: Any) -> None:
+    def __init__(
+        self, way: Way, proxy: LinkProxy | None, addresses: AddressBook, reactor: Any
+    ) -> None:
         self.way, self._proxy, self._reactor = way, proxy, reactor
+        self._addresses = addresses
+        self._dialled: tuple[str, str] | None = None
+        """The host name and the IP address of the last try to connect."""
+        self._lost_by: BaseException | None = None
         self._uri = URI.fromBytes((way.url + PATH).encode())
         self._host = self._uri.host.decode().strip("[]")
         self._http, self._body = _HttpClient(), _Body()
-        self._tls: Any = None
+        self._tls: TlsClient | None = None
         self._above: Any = None
         """The protocol that gets the input: the tunnel's, then TLS or HTTP."""
         self._sender: EagerSender | None = None
@@ -91,7 +110,7 @@ class OfficeConnection(Protocol):
             self._above.dataReceived(data)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self._sender = None
+        self._sender, self._lost_by = None, reason.value
         if self._above is not None:
             self._above.connectionLost(reason)
         self._fail_wait(reasons.LOST)
@@ -121,11 +140,17 @@ class OfficeConnection(Protocol):
         self, method: bytes, headers: Headers, upload: _Upload | None
     ) -> Any:
         if self._above is None:
-            await self._connect()
+            try:
+                await self._connect()
+            except (CancelledError, Failed):
+                raise
+            except Exception as error:  # The status must name any cause.
+                raise self._failed(error) from None
         uri, proxy = self._uri, self._proxy
         # Leave out a default port, as the rules of a web server expect.
         host = uri.netloc.removesuffix(b":443" if self._tls else b":80")
         headers.addRawHeader("Host", host)
+        headers.addRawHeader("User-Agent", _USER_AGENT)
         target, keeps_open = uri.originForm, True
         if proxy and self._tls is None:
             # Tinyproxy closes after each answer, and does not announce that.
@@ -153,34 +178,51 @@ class OfficeConnection(Protocol):
     async def _connect(self) -> None:
         proxy, is_secure = self._proxy, self.way.is_secure
         host, port = (proxy.host, proxy.port) if proxy else (self._host, self._uri.port)
-        endpoint = HostnameEndpoint(self._reactor, host, port, CONNECT_S + QUEUED_S_MAX)
-        connecting = endpoint.connect(OneProtocol(self))
         try:
-            await self._wait(connecting, CONNECT_S)
+            await self._connect_to(host, port)
         except Failed as error:
             if proxy:
                 raise Failed(f"no connection to the proxy: {error}") from None
             raise
-        finally:
-            connecting.cancel()
         if proxy and is_secure:
             tunnel = _Tunnel(self._uri, proxy)
             self._hand_to(tunnel)
             await self._wait(tunnel.opened, ANSWER_S)
         if is_secure:
-            self._tls = self._tls_layer()
-        self._hand_to(self._tls or self._http)
+            # A certificate has a name without the dot of the root.
+            name = self._host.removesuffix(".")
+            self._tls = TlsClient(self._http, _context(self.way.ca), name)
+            self._hand_to(self._tls)
+            await self._wait(self._tls.secured, ANSWER_S)
+        else:
+            self._hand_to(self._http)
 
-    def _tls_layer(self) -> Any:
-        certificates, alpn = parse_certificates(self.way.ca), [b"http/1.1", PATIENT]
-        root = trustRootFromCertificates(certificates) if certificates else None
-        try:
-            options = optionsForClientTLS(self._host, root, acceptableProtocols=alpn)
-        except ValueError as error:
-            raise Failed(f"no certificate can have this name: {error}") from None
-        http = OneProtocol(self._http)
-        factory = TLSMemoryBIOFactory(options, True, http, self._reactor)
-        return factory.buildProtocol(self.transport.getPeer())
+    async def _connect_to(self, host: str, port: int) -> None:
+        """Connect to the first address of a host that accepts."""
+        failure = Failed(reasons.NOT_IN_DNS)
+        for address in await self._wait(self._addresses.find(host), CONNECT_S):
+            kind = TCP6ClientEndpoint if ":" in address else TCP4ClientEndpoint
+            endpoint = kind(self._reactor, address, port, CONNECT_S + QUEUED_S_MAX)
+            self._dialled = host, address
+            connecting = endpoint.connect(OneProtocol(self))
+            try:
+                await self._wait(connecting, CONNECT_S)
+            except Failed as error:
+                if self.is_abandoned:
+                    raise
+                failure = error
+                self.avoid_address()
+            else:
+                self._addresses.worked(host, address)
+                return
+            finally:
+                connecting.cancel()
+        raise failure
+
+    def avoid_address(self) -> None:
+        """Let the next connection prefer another address of the same name."""
+        if self._dialled:
+            self._addresses.failed(*self._dialled)
 
     def _hand_to(self, protocol: Any) -> None:
         self._above = protocol
@@ -211,12 +253,16 @@ class OfficeConnection(Protocol):
 
     def _failed(self, error: BaseException | None) -> Failed:
         assert error is not None
-        why = ""
-        if self._tls is not None and not self.has_answered:
-            why = reasons.of_certificate(
-                self._tls.getHandle(), self._host, has_ca=bool(self.way.ca)
+        if (tls := self._tls) is not None and tls.problem and not self.has_answered:
+            session, has_ca = tls.getHandle(), bool(self.way.ca)
+            return Failed(
+                reasons.of_tls(tls.problem, session, self._host, has_ca=has_ca)
             )
-        return Failed(why or reasons.of_error(error))
+        if isinstance(error, PeerUnreachable):
+            return Failed(reasons.NOT_IN_DNS)
+        if isinstance(error, TlsFailed):
+            error = self._lost_by or error
+        return Failed(reasons.of_error(error))
 
     def take_moved_bytes(self) -> int:
         """Return the bytes received or acknowledged since the last call."""
@@ -246,6 +292,24 @@ class OfficeConnection(Protocol):
     def _fail_wait(self, why: str) -> None:
         if self._waiting is not None and not self._waiting.called:
             self._waiting.errback(Failed(why))
+
+
+def _context(ca: str) -> ssl.SSLContext:
+    """Return the TLS context for the CA of a link, or else for those of the system."""
+    modified_ns = 0
+    if not ca and (path := ssl.get_default_verify_paths().cafile):
+        with suppress(OSError):
+            modified_ns = os.stat(path).st_mtime_ns
+    return _cached_context(ca, modified_ns)
+
+
+@lru_cache(maxsize=4)  # To load the CAs of a system takes tens of milliseconds.
+def _cached_context(ca: str, _modified_ns: int) -> ssl.SSLContext:
+    context = client_context(bundle_of(ca) if ca else None)
+    # Unlike a peer, head office signs no answer, and its CA may be a public one.
+    context.check_hostname, context.hostname_checks_common_name = True, False
+    context.set_alpn_protocols(["http/1.1", PATIENT.decode()])
+    return context
 
 
 class _Upload:
@@ -310,6 +374,7 @@ class _Tunnel(Protocol):
         host = office.host.strip(b"[]")
         address = (b"[%b]:%d" if b":" in host else b"%b:%d") % (host, office.port)
         self._request = b"CONNECT %b HTTP/1.1\r\nHost: %b\r\n" % (address, address)
+        self._request += b"User-Agent: %b\r\n" % _USER_AGENT
         if proxy.authorization:
             self._request += b"Proxy-Authorization: %b\r\n" % proxy.authorization
         self._head = b""
@@ -331,4 +396,6 @@ class _Tunnel(Protocol):
         elif status[1].startswith(b"2"):
             self.opened.callback(None)
         else:
-            self.opened.errback(Failed(reasons.of_tunnel(int(status[1]))))
+            head = re.split(r"\n\r?\n", self._head.decode("latin-1"))[0]
+            why = reasons.of_tunnel(int(status[1]), _CHALLENGE.findall(head))
+            self.opened.errback(Failed(why))

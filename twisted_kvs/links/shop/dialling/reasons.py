@@ -7,19 +7,12 @@ The log has each reason once, so a reason has no number that changes between tri
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
-from contextlib import suppress
-from datetime import datetime
+import ssl
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import UTC, datetime
+from typing import Any
 
-from cryptography import x509
-from OpenSSL import SSL, crypto
-from service_identity import CertificateError, VerificationError
-from service_identity.cryptography import (
-    verify_certificate_hostname,
-    verify_certificate_ip_address,
-)
 from twisted.internet import error as errors
-from twisted.internet.abstract import isIPAddress, isIPv6Address
 
 from twisted_kvs.service.configuration.variables import LINK_PROXY
 
@@ -29,8 +22,16 @@ MAYBE_MTU = (
     "drop large packets (check its MTU)"
 )
 LOST = "connection lost"
+NOT_IN_DNS = "the name is not found in DNS"
 _NOT_YET_VALID, _EXPIRED = 9, 10
 """OpenSSL's codes for the dates of a certificate."""
+_OTHER_NAME = 62, 64
+"""Its codes for a missing host name, and a missing IP address."""
+_NO_TLS = "WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG"
+_SCHEME = re.compile(r"(?:^|,)\s*([A-Za-z][\w-]{0,19})(?![\w-]*\s*=)(?![\w-])")
+"""Matches a kind of login in ``Proxy-Authenticate``, but not its parameters."""
+_Fields = Mapping[str, Any]
+"""A certificate, as ``getpeercert`` decodes it."""
 _NAMES_MAX = 5
 """How many names of a certificate a reason lists."""
 _PAGES = {
@@ -52,8 +53,14 @@ _TUNNELS = {
 }
 
 
-def of_page(status: int, location: str = "") -> str:
-    """Return the reason for an answer that is not from a node."""
+def of_page(status: int, location: str = "", challenges: Iterable[str] = ()) -> str:
+    """
+    Return the reason for an answer that is not from a node.
+
+    :param challenges: the values of its headers ``Proxy-Authenticate``.
+    """
+    if status == 407 and (why := _of_logins(challenges)):
+        return why
     if 300 <= status < 400 and location:
         # Leave out the query, which differs each time at a login page.
         target = location.partition("?")[0]
@@ -65,13 +72,27 @@ def of_page(status: int, location: str = "") -> str:
     return f"it answers with {status}"
 
 
-def of_tunnel(status: int) -> str:
+def of_tunnel(status: int, challenges: Iterable[str]) -> str:
     """Return the reason for a proxy's answer to ``CONNECT``."""
+    if status == 407 and (why := _of_logins(challenges)):
+        return why
     return f"{_TUNNELS.get(status, 'the proxy refuses to connect')} ({status})"
 
 
+def _of_logins(challenges: Iterable[str]) -> str:
+    text = re.sub(r'"(?:[^"\\]|\\.)*"', "", ",".join(challenges))
+    schemes = [*dict.fromkeys(_SCHEME.findall(text))]
+    if not schemes or "basic" in map(str.lower, schemes):
+        return ""
+    return (
+        f"the proxy wants a login by {' or '.join(schemes[:_NAMES_MAX])}, but a link "
+        "knows only Basic; let the proxy offer that, or admit the shop without a login "
+        "(407)"
+    )
+
+
 def of_error(error: BaseException) -> str:
-    """Return the reason for an error of Twisted or OpenSSL."""
+    """Return the reason for an error of Twisted, or for an unexpected one."""
     while reasons := getattr(error, "reasons", None):
         error = reasons[0].value
     if isinstance(error, errors.TimeoutError):
@@ -80,74 +101,69 @@ def of_error(error: BaseException) -> str:
         return "connection refused"
     if isinstance(error, errors.ConnectionClosed):
         return LOST
-    if isinstance(error, errors.DNSLookupError):
-        return "the name is not found in DNS"
     if type(error).__name__ in ("ParseError", "BadResponseVersion"):
         return "it does not speak HTTP"
-    # Match the text: pyOpenSSL has no error classes for these failures.
-    if "certificate verify failed" in (text := str(error)):
-        return "its certificate is not valid"
-    if "wrong version number" in text or "record layer failure" in text:
-        return "it does not speak TLS"
-    if isinstance(error, SSL.Error) and (said := re.search(r"'([^']+)'\)\]", text)):
-        return f"TLS has failed: {said[1]}"
-    return text or type(error).__name__
+    if isinstance(error, errors.ConnectError):
+        return str(error).partition(": [Failure")[0]
+    return f"unexpected {type(error).__name__}: {error}".removesuffix(": ")
 
 
-def of_certificate(tls: SSL.Connection, host: str, *, has_ca: bool) -> str:
+def of_tls(error: ssl.SSLError, session: Any, host: str, *, has_ca: bool) -> str:
     """
-    Return why a handshake has refused the certificate; empty if it has no fault.
+    Return why TLS has failed.
 
-    This only explains the handshake's decision, and takes no part in it.
-
+    :param session: the ``SSLObject`` of the connection.
     :param has_ca: whether the link has a CA; else the system's are trusted.
     """
-    chain, store = tls.get_peer_cert_chain(), tls.get_context().get_cert_store()
-    if not chain or store is None:
-        return ""
-    try:
-        crypto.X509StoreContext(store, chain[0], chain[1:]).verify_certificate()
-    except crypto.X509StoreContextError as error:
-        return _of_chain(error, has_ca=has_ca)
-    certificate = chain[0].to_cryptography()
-    is_address = isIPAddress(host) or isIPv6Address(host)
-    check = verify_certificate_ip_address if is_address else verify_certificate_hostname
-    try:
-        check(certificate, host)
-    except (VerificationError, CertificateError, ValueError):
-        names = [*_names(certificate)]
-        more = " and others" if len(names) > _NAMES_MAX else ""
-        listed = ", ".join(names[:_NAMES_MAX]) or "no name"
-        return f"its certificate lacks the name {host}; it has {listed}{more}"
-    return ""
+    if not isinstance(error, ssl.SSLCertVerificationError):
+        if error.reason in _NO_TLS:
+            return "it does not speak TLS"
+        said = error.reason or "unknown error"
+        return f"TLS has failed: {said.replace('_', ' ').lower()}"
+    # The public method is new in Python 3.13, and does not decode the certificates.
+    sent = session._sslobj.get_unverified_chain()  # noqa: SLF001 - see above
+    if not (chain := [one.get_info() for one in sent or ()]):
+        return f"its certificate is not valid: {error.verify_message}"
+    if error.verify_code in _OTHER_NAME:
+        return _of_names(chain[0], host)
+    if error.verify_code in (_NOT_YET_VALID, _EXPIRED):
+        issuers = {one["issuer"] for one in chain}
+        trusted = [c for c in session.context.get_ca_certs() if c["subject"] in issuers]
+        # Of several CAs with one name, the one that lasts longest has the best chance.
+        trusted.sort(key=lambda one: ssl.cert_time_to_seconds(one["notAfter"]))
+        is_early = error.verify_code == _NOT_YET_VALID
+        return _of_dates(chain + trusted[-1:], is_early=is_early)
+    expected = "the CA of the link" if has_ca else "a CA that this system trusts"
+    issuer = ", ".join(value for part in chain[-1]["issuer"] for _, value in part)
+    return (
+        f"its certificate is not from {expected} (issuer {issuer!a:.80}: "
+        f"{error.verify_message})"
+    )
 
 
-def _of_chain(error: crypto.X509StoreContextError, *, has_ca: bool) -> str:
-    code, depth, *_ = error.errors
-    certificate = error.certificate.to_cryptography()
-    whose = "the certificate of its CA" if depth else "its certificate"
-    if code == _NOT_YET_VALID:
+def _of_names(certificate: _Fields, host: str) -> str:
+    names = [
+        ascii(name)[1:-1]
+        for kind, name in certificate.get("subjectAltName", ())
+        if kind in ("DNS", "IP Address")
+    ]
+    more = " and others" if len(names) > _NAMES_MAX else ""
+    listed = ", ".join(names[:_NAMES_MAX]) or "no name"
+    return f"its certificate lacks the name {host}; it has {listed}{more}"
+
+
+def _of_dates(chain: Sequence[_Fields], *, is_early: bool) -> str:
+    """Name the certificate that begins last, or ends first."""
+    field = "notBefore" if is_early else "notAfter"
+    limits = [ssl.cert_time_to_seconds(one[field]) for one in chain]
+    limit = max(limits) if is_early else min(limits)
+    whose = "the certificate of its CA" if limits.index(limit) else "its certificate"
+    minute = f"{datetime.fromtimestamp(limit, UTC):%Y-%m-%d %H:%M} UTC"
+    if is_early:
         return (
-            f"{whose} is not valid before {_minute(certificate.not_valid_before_utc)}; "
-            "check the shop's clock, which is earlier"
+            f"{whose} is not valid before {minute}; check the shop's clock, which is "
+            "earlier"
         )
-    if code == _EXPIRED:
-        return (
-            f"{whose} has expired at {_minute(certificate.not_valid_after_utc)}; "
-            "renew it, unless the shop's clock is wrong"
-        )
-    trusted = "the CA of the link" if has_ca else "a CA that this system trusts"
-    issuer = certificate.issuer.rfc4514_string()
-    return f"its certificate is not from {trusted} (issuer {issuer!a:.80}: {error})"
-
-
-def _minute(moment: datetime) -> str:
-    return f"{moment:%Y-%m-%d %H:%M} UTC"
-
-
-def _names(certificate: x509.Certificate) -> Iterator[str]:
-    with suppress(x509.ExtensionNotFound, ValueError):
-        kind = x509.SubjectAlternativeName
-        for name in certificate.extensions.get_extension_for_class(kind).value:
-            if isinstance(name, x509.DNSName | x509.IPAddress):
-                yield ascii(str(name.value))[1:-1]
+    return (
+        f"{whose} has expired at {minute}; renew it, unless the shop's clock is wrong"
+    )

@@ -33,6 +33,7 @@ from twisted_kvs.links.ends.feeds import ReadAhead
 from twisted_kvs.links.ends.mirrors import CHECKPOINT_S
 from twisted_kvs.links.link_file import LinkFile, check_route
 from twisted_kvs.links.shop.ways import Way, ways_of
+from twisted_kvs.peers.sockets.addresses import AddressBook, reactor_lookup
 from twisted_kvs.runtime.timer import Timer
 from twisted_kvs.service.configuration.link_proxy import LinkProxy
 from twisted_kvs.service.configuration.variables import LINK_PROXY
@@ -65,6 +66,7 @@ class _Connections:
 
     def __init__(self, reactor: Any, proxy: LinkProxy | None) -> None:
         self._reactor, self._proxy, self._timer = reactor, proxy, Timer(reactor)
+        self._addresses = AddressBook(reactor, lookup=reactor_lookup(reactor))
         self._busy: dict[OfficeConnection, None] = {}
         self._idle_since: dict[OfficeConnection, float] = {}
 
@@ -75,7 +77,9 @@ class _Connections:
                 break
             connection.close()
         else:
-            connection = OfficeConnection(way, self._proxy, self._reactor)
+            connection = OfficeConnection(
+                way, self._proxy, self._addresses, self._reactor
+            )
         self._busy[connection] = None
         if not self._timer.is_set:
             self._timer.start(CHECK_S, self._check)
@@ -302,6 +306,7 @@ class RemoteOffice:
         """Give up the address of a connection, and return the error for its failure."""
         way = connection.way
         if self._ways[0] == way and not connection.is_abandoned:
+            connection.avoid_address()
             self._ways.rotate()
             self._connections.close()
         connection.close()
@@ -362,7 +367,12 @@ def _explain(connection: OfficeConnection, response: Any, text: bytes) -> str:
     try:
         message = gzip_messages.decode(text, Error).msg
     except BadRequest:
-        return reasons.of_page(response.code, _header(response, "location"))
+        challenges = response.headers.getRawHeaders(b"proxy-authenticate", ())
+        return reasons.of_page(
+            response.code,
+            _header(response, "location"),
+            [str(one, "latin-1") for one in challenges],
+        )
     # With an auth file, a node answers an unknown path with 401.  Only a refusal of
     # the link's own path has a code.
     is_unknown = response.code == 404 or (

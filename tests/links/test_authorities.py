@@ -1,0 +1,36 @@
+"""No command hands out a CA that a shop cannot use, and a shop names such a CA."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+
+import trustme
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_kvs.cli.admin.certificate_authority import load_key, make_ca, make_key
+from twisted_kvs.links.authorities import doubts, why_unusable
+
+KEY, NOW = load_key(make_key()), datetime.now(UTC)
+EXPIRED = make_ca(KEY, datetime(2001, 1, 2, tzinfo=UTC)).decode()
+RENEWED = make_ca(KEY, NOW).decode()
+OTHER = make_ca(load_key(make_key()), NOW).decode()
+"""All three have one name, as the CAs of ``kvs init`` do."""
+
+
+class VerdictTests(SynchronousTestCase):
+    """The certificates of a file can all be read."""
+
+    def test_an_expired_ca_is_named(self) -> None:
+        self.assertEqual(
+            why_unusable(OTHER + EXPIRED, NOW.timestamp()),
+            "the certificate 'CN=kvs CA', which has expired on 2010-12-31",
+        )
+
+    def test_an_expired_copy_of_a_renewed_ca_does_no_harm(self) -> None:
+        self.assertEqual(why_unusable(EXPIRED + RENEWED, NOW.timestamp()), "")
+
+    def test_a_certificate_that_is_no_ca_gets_a_warning(self) -> None:
+        issuing = trustme.CA().create_child_ca()
+        leaf = issuing.issue_cert("office", common_name="node").cert_chain_pems[0]
+        [doubt] = doubts(OTHER + (issuing.cert_pem.bytes() + leaf.bytes()).decode())
+        self.assertRegex(doubt, "CN=node.* is no CA")
