@@ -30,7 +30,7 @@ from twisted_kvs.core.keys.link_rules import (
     Rule,
     rule_of_record,
 )
-from twisted_kvs.core.keys.ownership import KeyOwner, Reservation, Wording
+from twisted_kvs.core.keys.ownership import KeyOwner, OwnedKeys, Reservation, Wording
 from twisted_kvs.core.settings import Settings
 
 from .pause import scope_of
@@ -128,6 +128,10 @@ class LinkedKeys:
             self.reservations.append(
                 Reservation(rule.db, name, rule.is_mirror, refusal)
             )
+
+    @cached_property
+    def owned(self) -> OwnedKeys:
+        return OwnedKeys(self.reservations, OwnedByLink)
 
     @cached_property
     def _written(self) -> dict[int | None, set[tuple[int, bytes]]]:

@@ -78,15 +78,19 @@ class OwnedKeys:
     """
     The reservations by key; ``in`` says whether a key has one.
 
-    >>> owned = OwnedKeys(KeyOwner(), [Reservation(0, b"price:", True, "is a copy")])
+    >>> owned = OwnedKeys([Reservation(0, b"price:", True, "is a copy")])
     >>> "price:1" in owned, "sale:1" in owned
     (True, False)
     >>> print(owned.refusal("price:1"))
     'price:1' is a copy
     """
 
-    def __init__(self, owner: KeyOwner, reservations: Iterable[Reservation]) -> None:
-        self._forbidden = owner.forbidden
+    def __init__(
+        self,
+        reservations: Iterable[Reservation],
+        forbidden: type[Forbidden] = Forbidden,
+    ) -> None:
+        self._forbidden = forbidden
         self._refusals: dict[int | None, dict[tuple[int, bytes], str]] = {}
         """By the length of the prefix, and under None for whole names.  So a key costs
         one lookup for each length, however many reservations there are."""

@@ -151,7 +151,7 @@ class KeyRules:
 
     def owned_with(self, records: Iterable[bytes | None]) -> OwnedKeys:
         """Return what ``owned`` would be, at a node that lacks the records."""
-        return OwnedKeys(self.owner, self.owner.reservations(records))
+        return OwnedKeys(self.owner.reservations(records), self.owner.forbidden)
 
     # Questions.
 

@@ -34,7 +34,6 @@ from twisted.logger import Logger
 from twisted_kvs.core.errors import OwnedByLink
 from twisted_kvs.core.keys.databases import in_words
 from twisted_kvs.core.keys.link_rules import MIRRORS, QUEUES, RECORDS
-from twisted_kvs.core.keys.ownership import OwnedKeys
 from twisted_kvs.core.messages.requests import WRITES_MAX, Write
 from twisted_kvs.core.messages.results import Read
 from twisted_kvs.links.linked_keys import SHOPS, SHOPS_VERSION, LinkedKeys
@@ -151,7 +150,7 @@ class Restore:
         writes = [one for one in writes if not one.key.startswith(TRANSIENT)]
         if self.only_new:
             return tuple(one for one in writes if self._may_add(one.key, linked))
-        if self.node.settings.link and self._has_owned_key(writes, linked):
+        if self.node.settings.link and any(linked.owned.refusal(x.key) for x in writes):
             return tuple(writes)  # The node refuses the whole batch.
         writes = [*filter(None, [await self._unless_older(one) for one in writes])]
         if scopes := {self._scope(one.key, linked) for one in writes} - {""}:
@@ -185,10 +184,6 @@ class Restore:
         file_id = self.node.settings.link_file_id
         self._linked = await self.known.current(self.target, self._own, file_id)
         return self._linked
-
-    def _has_owned_key(self, writes: Sequence[Write], linked: LinkedKeys) -> bool:
-        owned = OwnedKeys(self.node.runtime.key_owner, linked.reservations)
-        return any(owned.refusal(one.key) for one in writes)
 
     def _may_add(self, key: str, linked: LinkedKeys) -> bool:
         if key.startswith(RECORDS):
