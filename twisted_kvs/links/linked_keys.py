@@ -117,17 +117,15 @@ class LinkedKeys:
 
     def _add(self, rules: list[Rule], shop: str) -> None:
         for rule in rules:
-            name, refusal = rule.name_at(shop), ""
-            if not rule.is_mirror:
+            name, is_mirror, refusal = rule.name_at(shop), rule.is_mirror, ""
+            if not is_mirror:
                 records = self.queues.setdefault(scope_of(rule.db, name), [])
                 records.append(f"{QUEUES}{shop}:{rule.id}")
             elif rule.starts_at_shop and shop:
                 refusal = f"is pushed by the shop {shop}, so change it there"
-            elif not (rule.starts_at_shop or shop):
+            elif not (shop or rule.starts_at_shop):
                 refusal = _PULLED
-            self.reservations.append(
-                Reservation(rule.db, name, rule.is_mirror, refusal)
-            )
+            self.reservations.append(Reservation(rule.db, name, is_mirror, refusal))
 
     @cached_property
     def owned(self) -> OwnedKeys:
@@ -137,10 +135,10 @@ class LinkedKeys:
     def _written(self) -> dict[int | None, set[tuple[int, bytes]]]:
         """The lists under None, and then the targets of mirrors by their length."""
         written: dict[int | None, set[tuple[int, bytes]]] = {None: set()}
-        for db, name, is_prefix, refusal in self.reservations:
-            if not is_prefix or (refusal and name != _RECORDS):
-                length = len(name) if is_prefix else None
-                written.setdefault(length, set()).add((db, name))
+        for one in self.reservations:
+            if not one.is_prefix or (one.refusal and one.name != _RECORDS):
+                length = len(one.name) if one.is_prefix else None
+                written.setdefault(length, set()).add((one.db, one.name))
         return written
 
     def written_scope(self, key: str) -> str:

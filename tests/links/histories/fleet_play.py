@@ -262,7 +262,7 @@ class FleetPlay(Play):
         for node in self.chain.shop.nodes():
             stored = node.replica.antichains
             record = stored.values.shown(stored.durable(SHOPS))
-            linked = LinkedKeys.of(node.settings, [record and record.value])
+            linked = LinkedKeys.of(node.settings, [record.value] if record else [])
             own, owned = linked.own, node.runtime.key_rules.owned
             for one in linked.reservations:
                 if stored_key(one.db, one.name) not in owned:

@@ -19,15 +19,18 @@ Rule: R45, eviction.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable
 from typing import NamedTuple
+
+from msgspec import Struct
 
 from twisted_kvs.core.errors import Forbidden
 
 from .databases import database_and_name, in_words
 
 
-class Reservation(NamedTuple):
+class Reservation(Struct, frozen=True, gc=False):
     """A key, or all keys with a prefix, that no eviction and no flush removes."""
 
     db: int
@@ -91,24 +94,30 @@ class OwnedKeys:
         forbidden: type[Forbidden] = Forbidden,
     ) -> None:
         self._forbidden = forbidden
-        self._refusals: dict[int | None, dict[tuple[int, bytes], str]] = {}
+        self._names = defaultdict[int | None, set[tuple[int, bytes]]](set)
         """By the length of the prefix, and under None for whole names.  So a key costs
         one lookup for each length, however many reservations there are."""
-        for db, name, is_prefix, refusal in reservations:
-            alike = self._refusals.setdefault(len(name) if is_prefix else None, {})
-            alike[db, name] = refusal or alike.get((db, name), "")
-        self.refuses_any = any(any(one.values()) for one in self._refusals.values())
+        self._refusals = defaultdict[int | None, dict[tuple[int, bytes], str]](dict)
+        for one in reservations:
+            length = len(one.name) if one.is_prefix else None
+            self._names[length].add(name := (one.db, one.name))
+            if one.refusal:
+                self._refusals[length][name] = one.refusal
+        self.refuses_any = bool(self._refusals)
         """Whether there is a key that clients may not write."""
 
-    def _matches(self, key: str) -> list[str]:
-        db, name = database_and_name(key)
-        hits = [one.get((db, name[:length])) for length, one in self._refusals.items()]
-        return [refusal for refusal in hits if refusal is not None]
-
     def __contains__(self, key: str) -> bool:
-        return bool(self._refusals and self._matches(key))
+        if self._names:
+            db, name = database_and_name(key)
+            for length, names in self._names.items():
+                if (db, name[:length]) in names:
+                    return True
+        return False
 
     def refusal(self, key: str) -> Forbidden | None:
         """Return the error for a client that writes a key; None if it may write it."""
-        reason = max(self._matches(key), default="")
-        return self._forbidden(f"{in_words(key)} {reason}") if reason else None
+        db, name = database_and_name(key)
+        for length, refusals in self._refusals.items():
+            if refusal := refusals.get((db, name[:length])):
+                return self._forbidden(f"{in_words(key)} {refusal}")
+        return None

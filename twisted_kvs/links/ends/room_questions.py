@@ -54,5 +54,5 @@ async def _ask(node: NodeApi, question: OwnerOptions) -> bytes:
     if isinstance(result, Rejected):
         raise result.error
     assert isinstance(result, WriteOutcome), result
-    [reply] = result.replies or ()
-    return reply
+    assert result.replies, result
+    return result.replies[0]
