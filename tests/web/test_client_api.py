@@ -486,4 +486,5 @@ class AnyBytesTests(ClientApiTestCase):
             kvs_causal_payload=value,
             host=value,
         )
-        self.assertIn(received.status, (200, 201, 400, 415))
+        # A host with a dot is a foreign name, and gets 403.
+        self.assertIn(received.status, (200, 201, 400, 403, 415))
