@@ -568,15 +568,18 @@ def hosts(session: nox.Session) -> None:
     run_tests(session, *switch, PYTHON, *TRIAL, "tests.hosts")
 
 
-@with_tools
+@nox.session(venv_backend="none", requires=["tools", "image"])
 def links(session: nox.Session) -> None:
-    """Link shops to a head office, also behind NAT and proxies; needs root."""
-    switch = (*AS_ROOT, "env", "KVS_PROCESS_TESTS=1", "KVS_HOST_TESTS=required")
+    """Link shops, also with NAT, proxies and systemd; needs root and Docker."""
+    recipe = ("-f", "tests/containers/systemd.Dockerfile", "tests/containers")
+    given = ("--build-arg", f"IMAGE={IMAGE}", "-t", "kvs-systemd")
+    session.run("docker", "build", *given, *recipe)
+    switch = (*AS_ROOT, *IN_DOCKER, "KVS_PROCESS_TESTS=1", "KVS_HOST_TESTS=required")
     # The tests mostly wait, those with NAT longest.  The gate has FirstShopTests.
     modules = (
         *("nat", "moves", "example", "dialling", "restores"),
         "first_shop.GuideTests",
-        *("tokens", "updates", "celery", "proxies"),
+        *("tokens", "updates", "celery", "proxies", "systemd"),
     )
     names = session.posargs or [f"tests.process.links.test_{one}" for one in modules]
     run_tests(session, *switch, PYTHON, *TRIAL, "-j4", *names)
