@@ -33,6 +33,7 @@ STATUS = {
     errors.PeerUnreachable: 502,
     errors.PeerRefused: 502,
     errors.PeerTimedOut: 502,
+    errors.AnswerTooSlow: 502,
     errors.NotPrimary: 503,
     errors.NoMajority: 503,
     errors.BadPeerMessage: 400,
@@ -84,6 +85,7 @@ class ErrorTests(SynchronousTestCase):
         for kind in (
             errors.PeerUnreachable,
             errors.PeerTimedOut,
+            errors.AnswerTooSlow,
             errors.BadPeerMessage,
         ):
             self.assertTrue(issubclass(kind, errors.PeerError))

@@ -21,7 +21,12 @@ from tests.peers.peer_case import (
     version,
 )
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.errors import BadPeerMessage, PeerTimedOut, PeerUnreachable
+from twisted_kvs.core.errors import (
+    AnswerTooSlow,
+    BadPeerMessage,
+    PeerTimedOut,
+    PeerUnreachable,
+)
 from twisted_kvs.core.messages.codec import Codec
 from twisted_kvs.core.messages.peer import (
     MESSAGE_BYTES_MAX,
@@ -93,8 +98,16 @@ class SlowPeerTests(OneClientCase):
             made[0].transport.write(b"X: y\r\n")
         self.assertNoResult(asked)
         self.net.advance(1.1)
-        self.failureResultOf(asked, PeerTimedOut)
+        self.assertIs(self.failureResultOf(asked).type, PeerTimedOut)
         self.assertTrue(made[0].lost)
+
+    def test_an_answer_that_is_still_arriving_is_only_slow(self) -> None:
+        large = PartAnswer(versions=[version(1, size=2**21)], more=False)
+        self.peer.node.answer = lambda _: succeed(large)
+        asked = self.transport.ask(PEER, ASK, connect_s=1, total_s=0.4)
+        self.net.slow = True
+        self.net.advance(2)
+        self.failureResultOf(asked, AnswerTooSlow)
 
     def test_slow_upload_is_progress(self) -> None:
         """A large request may take longer than the limit without progress."""

@@ -329,6 +329,12 @@ class PeerTimedOut(PeerError):
     code = "peer_timed_out"
 
 
+class AnswerTooSlow(PeerTimedOut):
+    """The peer's answer was still arriving when the time was up."""
+
+    code = "answer_too_slow"
+
+
 class BadPeerMessage(PeerError):
     """
     A message is unsigned, truncated, too large or of a wrong type.  It changed nothing.

@@ -57,7 +57,8 @@ class PeerTransport(Protocol):
         :returns: fires with the peer's answer, which may be ``Refused``.  Fails with
             ``PeerUnreachable`` if the request was certainly not sent, ``PeerTimedOut``
             if it may have been sent, or ``BadPeerMessage`` if the answer is malformed
-            or not signed with the cluster's secret.  May be cancelled.
+            or not signed with the cluster's secret.  ``AnswerTooSlow`` is the timeout
+            of an answer that was still arriving.  May be cancelled.
         """
 
     def close(self) -> Deferred[None]:

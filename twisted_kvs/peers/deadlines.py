@@ -12,7 +12,12 @@ from collections.abc import Callable
 
 from twisted.internet.interfaces import IReactorTime
 
-from twisted_kvs.core.errors import PeerError, PeerTimedOut, PeerUnreachable
+from twisted_kvs.core.errors import (
+    AnswerTooSlow,
+    PeerError,
+    PeerTimedOut,
+    PeerUnreachable,
+)
 from twisted_kvs.runtime.timer import Timer
 
 
@@ -84,6 +89,7 @@ class Deadlines:
         self._connect_at: float | None = None
         self._connect_s = 0.0
         self._progress_at = 0.0
+        self._is_answering = False
 
     @property
     def next_at(self) -> float:
@@ -104,7 +110,8 @@ class Deadlines:
         self._alarm.watch(self)
 
     def extend(self, more_s: float) -> None:
-        """Allow more time for the whole request, because a large body is on its way."""
+        """Note that the answer has begun, and allow more time for its body."""
+        self._is_answering = True
         self._total_s += more_s
         self._total_at += more_s
 
@@ -125,6 +132,8 @@ class Deadlines:
             limit_s = min(self._connect_s, self._total_s)
             expired(PeerUnreachable(f"no connection within {limit_s:g} s"))
         elif now >= self._total_at:
-            expired(PeerTimedOut(f"no complete answer within {self._total_s:g} s"))
+            is_arriving = self._is_answering and now < self._progress_at
+            error = AnswerTooSlow if is_arriving else PeerTimedOut
+            expired(error(f"no complete answer within {self._total_s:g} s"))
         else:
             expired(PeerTimedOut(f"no data for {self._progress_s:g} s"))
