@@ -220,7 +220,7 @@ groups:
           see: docs/operations/monitoring.md#alerts
       # It does not ask for the state: on a bad line, a link is behind and cut in turn.
       - alert: KvsLinkBehind
-        expr: max by (link) (kvs_link_behind_seconds) > 900 unless on (link) (kvs_link_state{state="held"} or time() - kvs_link_last_contact_timestamp_seconds{end="office"} > 900)
+        expr: max by (link) (kvs_link_behind_seconds) > 900 unless on (link) (kvs_link_state{state="held"} or time() - max by (link) (kvs_link_last_contact_timestamp_seconds{end="office"}) > 900)
         for: 1m
         labels:
           severity: warning

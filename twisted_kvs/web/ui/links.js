@@ -62,6 +62,17 @@ function foundLinks() {
     .sort((one, other) => orders.reduce((result, compare) => result || compare(one, other), 0));
 }
 
+// Returns the state and the text of a headline, or nothing if all links are live.  A pause is no trouble.
+function describeLinkTrouble() {
+  const { links } = linked;
+  const state = LINK_STATES.find((one) => links.some((link) => link.state === one && !(link.is_paused && one === "behind")));
+  if (!state || state === "live") return null;
+  const number = links.filter((link) => link.state === state).length;
+  const which = links.length === 1 ? "The link is"
+    : `${number.toLocaleString("en")} of ${count(links.length, "link")} ${number > 1 ? "are" : "is"}`;
+  return [{ held: "down", cut: "cut", behind: "late" }[state], `${which} ${state}`];
+}
+
 function viewLinks(choice) {
   Object.assign(linkView, choice);
   drawLinks();

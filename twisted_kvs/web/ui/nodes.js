@@ -121,6 +121,8 @@ function describeCluster(nodes) {
   if (silent.length) return ["late", `${numbers(silent)} ${silent.length > 1 ? "have" : "has"} not answered yet`];
   if (late.length) return ["late", `${numbers(late)} ${late.length > 1 ? "are" : "is"} catching up`];
   if (doDiffer(nodes)) return ["late", "A write is on its way to all nodes"];
+  const ofLinks = describeLinkTrouble();
+  if (ofLinks) return ofLinks;
   if (nodes.length === 1) return ["fine", "One node alone: it has the only copy"];
   if (heal.tookS && performance.now() < heal.at + HEALED_SHOWN_MS) {
     return ["fine", `Healed: all nodes agree again after ${span(heal.tookS)}`];
