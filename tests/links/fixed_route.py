@@ -9,6 +9,7 @@ class FixedRoute:
     """A ``Router`` that ignores each route."""
 
     obstacle = ""
+    addresses = None
 
     async def load(self) -> None:
         """Do nothing, since nothing is stored."""

@@ -48,7 +48,7 @@ class ShopsCase(ChainCase):
 
     def revoke(self, name: str) -> None:
         unused: Any = None
-        self.wait(FleetCommands(self.registry(), unused, unused).forget([name]))
+        self.wait(FleetCommands(self.registry(), unused).forget([name]))
 
     def links(self) -> dict[str, LinkStatus]:
         found = self.wait(self.office.links().status(shows_keys=True))

@@ -259,7 +259,8 @@ class StoredRouteTests(RouteCase):
     def test_newer_file(self) -> None:
         """A newer file replaces the addresses that the shop has learned."""
         self.announce(NEW)
-        self.chain.token = LinkToken.issue(RULES, days=90, now=2.0)
+        now = self.office.nodes()[0].runtime.wall_us() / 1e6
+        self.chain.token = LinkToken.issue(RULES, days=90, now=now)
         self.shop.configure(link_file_id="newer")
         self.restart_shop()
         self.advance(20)

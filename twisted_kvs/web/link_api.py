@@ -28,6 +28,7 @@ from .port.request import HttpRequest, Right
 
 PATH, GZIP = "/v1/link", "application/gzip"
 BODY_BYTES_MAX = MESSAGE_BYTES_MAX
+_PROXY_HEADERS = b"via", b"forwarded", b"x-forwarded-for", b"x-real-ip"
 _T = TypeVar("_T")
 
 
@@ -60,8 +61,20 @@ class Identities(msgspec.Struct, frozen=True, kw_only=True):
 class LinksApi(Protocol):
     """The operations on the cluster's links that these routes call."""
 
-    async def answer_shop(self, authorization: bytes, body: bytes) -> Answer | Stream:
-        """Answer a request of a shop, whose access token the port has checked."""
+    async def answer_shop(
+        self, authorization: bytes, body: bytes, dialled: str
+    ) -> Answer | Stream:
+        """
+        Answer a request of a shop, whose access token the port has checked.
+
+        :param dialled: the URL at which the request has arrived, without the path.
+        """
+
+    async def check_removal(self, member: str) -> None:
+        """Raise ``BadRequest`` if some shop may reach no member without this one."""
+
+    async def set_for_all(self) -> list[str]:
+        """Describe what is set for all shops, in one line for each change."""
 
     async def identities(self) -> list[str]:
         """Return the identities by which shops may know this cluster."""
@@ -112,7 +125,8 @@ class LinkApi:
         """Answer one call of a shop's link."""
         parse_query(request.query)
         header = request.headers.get(b"authorization", b"")
-        return ensureDeferred(self._links().answer_shop(header, request.body))
+        answering = self._links().answer_shop(header, request.body, _dialled(request))
+        return ensureDeferred(answering)
 
     @app.route(PATH, methods=["GET"])
     @answers(Kind.STATUS, Right.NONE)
@@ -135,7 +149,9 @@ class LinkApi:
 
         async def answer() -> Answer:
             links = await self.links.status(shows_keys=shows_keys) if self.links else []
-            return Answer(200, to_json({"result": "success", "links": links}))
+            for_all = await self.links.set_for_all() if self.links else []
+            body = {"result": "success", "links": links, "for_all": for_all}
+            return Answer(200, to_json(body))
 
         return ensureDeferred(answer())
 
@@ -178,6 +194,16 @@ class LinkApi:
         body = _body(request, LinkRemoval, "a list of links")
         pending = ensureDeferred(self._links().remove(body))
         return pending.addCallback(lambda changed: Answer(200, to_json(changed)))
+
+
+def _dialled(request: HttpRequest) -> str:
+    """Return the URL that a shop has dialled, or say that a proxy hides it."""
+    host = request.headers.get(b"host", b"")[:300].decode("ascii", "replace")
+    # By default, nginx speaks HTTP/1.0, and puts the node's address into Host.
+    if request.is_http_10 or any(one in request.headers for one in _PROXY_HEADERS):
+        return f"a proxy for {host}"
+    is_secure = request.connection is not None and request.connection.is_secure()
+    return f"{'https' if is_secure else 'http'}://{host}"
 
 
 def _check_rights(request: HttpRequest, *rights: Right) -> None:

@@ -22,6 +22,9 @@ class Client:
     def asker(self) -> str:
         return "10.0.0.9"
 
+    def is_secure(self) -> bool:
+        return False
+
     def asker_left(self) -> bool:
         return self.left
 

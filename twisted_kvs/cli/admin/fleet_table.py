@@ -65,12 +65,30 @@ def _details(link: Fields, now: float) -> Iterator[str]:
         rows.append((*names, status["state"], _waiting(status)))
     yield aligned(rows)
     yield ""
+    if addresses := one_line(", ".join(addresses_of(link))):
+        is_partial = link["addresses"].get("is_partial")
+        yield f"it dials{' at least' if is_partial else ''}: {addresses}"
+    elif link["end"] == "office":
+        yield "its addresses are unknown until it reports"
     if office := link.get("office"):
         yield f"addresses from kvs link set: {', '.join(office)}"
     if (allow := link.get("allow")) is not None:
         prefixes = one_line(", ".join(allow)) or "no prefix"
         yield f"its file allows new --push and --send rules under: {prefixes}"
     yield from (line[2:] for line in link_table.lines_of(link, now))
+
+
+def addresses_of(link: Fields) -> Sequence[str]:
+    """Return the URLs that a shop is known to dial."""
+    known = link.get("addresses") or {}
+    return [*(known.get("trusted") or known.get("in_file", ()))]
+
+
+def common_lines(for_all: Sequence[str]) -> Iterator[str]:
+    """Yield what is set for all shops, if anything is."""
+    if for_all:
+        yield "set for all shops, also for those that open later:"
+        yield from (f"  {one_line(one)}" for one in for_all)
 
 
 def grouped(texts: Mapping[str, Iterable[str]]) -> Iterator[str]:

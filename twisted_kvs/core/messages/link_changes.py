@@ -64,6 +64,8 @@ class ChangedLinks(Struct, frozen=True, kw_only=True):
 
     result: Literal["success"] = "success"
     links: list[ChangedLink]
+    for_all: list[str] = []
+    """What is set for all shops after the request, also for those that open later."""
     deleted_keys: int = 0
     has_more: bool = False
     """Whether keys are left to delete, so that the request must be sent again."""

@@ -7,6 +7,9 @@ there (``fleet/changes.py``), and the answer to the shop's next status report ca
 it.  The shop stores it, and follows it as far as its file allows (``follower.py``).  It
 takes a new address only after that has proved to be head office (``shop/router.py``).
 
+The changes also apply to the files that connect later (``edits.py``), and the addresses
+follow head office's members (``addresses.py``).
+
 This package does no I/O.  ``links/office/registry.py`` stores the setups at head
 office, and ``links/ends/setups.py`` in the shop.
 """

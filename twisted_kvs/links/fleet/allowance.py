@@ -17,8 +17,6 @@ from typing import NamedTuple
 
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 
-_REPLACES = ", which replaces the rules and addresses from kvs link set"
-
 
 class Allowance(NamedTuple):
     """The rules and the allowed prefixes of a shop's file."""
@@ -34,13 +32,13 @@ class Allowance(NamedTuple):
         if self.prefixes is None:
             return (
                 f"the shop's file allows no new rule like '{rule}'; "
-                f'it needs "allow": [] in this file, or a new file{_REPLACES}'
+                'it needs "allow": [] in this file, or a new file'
             )
         if not rule.starts_at_shop or is_under(rule, self._allowed()):
             return ""
         return (
             f"the shop's file does not allow '{rule}'; it needs the prefix in its "
-            f'field "allow", or a new file with --allow {rule.in_shop.text}{_REPLACES}'
+            f'field "allow", or a new file with --allow {rule.in_shop.text}'
         )
 
     def may_replace(self, rule: Rule) -> bool:

@@ -39,10 +39,11 @@ from msgspec.structs import asdict, replace
 
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
-from twisted_kvs.links.calls.reports import Route, Setup
+from twisted_kvs.links.calls.reports import Addresses, Route, Setup
 from twisted_kvs.links.linked_keys import StoredRules
 
 from .allowance import Allowance, is_under
+from .edits import Edit, edited_rules
 
 DROPPED_MAX = 100
 """How many dropped rules a shop remembers."""
@@ -87,6 +88,10 @@ class Router(Protocol):
     @property
     def obstacle(self) -> str:
         """Why the shop does not use all the addresses that head office has named."""
+
+    @property
+    def addresses(self) -> Addresses | None:
+        """The addresses that the shop has; None if it does not dial."""
 
     async def load(self) -> None:
         """Use the stored addresses; this works while head office is unreachable."""
@@ -146,10 +151,20 @@ class Follower:
                 await self._learn(learned)
             return
         self._use(self._of_file)
-        # A newer file drops the other rules of the file before it.
         recorded = await self.memory.recorded_rules()
         if dropped := [one for one in recorded if one not in self.rules]:
-            await self._learn(self._of_file, *dropped)
+            # Only head office knows which rules outlast a newer file.  A pull that was
+            # dropped meanwhile would hold, so keep the pulls until it has answered.
+            pulls = [Edit(add=one) for one in dropped if one.kind == "pull"]
+            rules, _ = edited_rules(self.name, self.rules, pulls)
+            learned = replace(self._of_file, wanted=tuple(rules))
+            self._use(replace(learned, **asdict(LinkRules.of("", rules))))
+            await self._learn(learned, *dropped)
+
+    async def follow_file(self) -> None:
+        """Take the rules of the file, since head office has no other setup."""
+        if {*self._learned.wanted} != {*self._of_file.wanted}:
+            await self._learn(replace(self._learned, wanted=self._of_file.wanted))
 
     async def follow(self, setup: Setup) -> None:
         """Store a setup, and take its rules; call ``load`` first."""

@@ -16,6 +16,7 @@ set``, and refuses the newer rule.  The case is ``test_first_contact`` in
 
 from __future__ import annotations
 
+from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
@@ -32,6 +33,47 @@ class Claim(NamedTuple):
 def claims_of(shops: Iterable[LinkRules]) -> list[Claim]:
     """Return the rules in force of some shops."""
     return [Claim(shop.name, rule) for shop in shops for rule in shop.rules()]
+
+
+class ClaimIndex:
+    """The rules in force, sorted, so that a new shop is compared with few others."""
+
+    def __init__(self, shops: Iterable[LinkRules]) -> None:
+        self._sorted: dict[tuple[int, str, bool], list[tuple[bytes, str]]] = {}
+        """For each database and role: the names at head office, each with its shop."""
+        for claim in claims_of(shops):
+            self._like(claim).append(_entry(claim))
+        for entries in self._sorted.values():
+            entries.sort()
+
+    def _like(self, claim: Claim) -> list[tuple[bytes, str]]:
+        return self._sorted.setdefault((claim.rule.db, *_role(claim)), [])
+
+    def replace(self, old: LinkRules | None, new: LinkRules) -> None:
+        for claim in claims_of([old] if old else []):
+            entries = self._like(claim)
+            del entries[bisect_left(entries, _entry(claim))]
+        for claim in claims_of([new]):
+            insort(self._like(claim), _entry(claim))
+
+    def near(self, claim: Claim) -> Iterator[str]:
+        """Yield a few other shops; if a rule overlaps, it does so with one of these."""
+        name = claim.rule.name_at(claim.shop)
+        for (db, kind, is_shared), entries in self._sorted.items():
+            if db != claim.rule.db or (is_shared and (kind, True) == _role(claim)):
+                continue
+            shortest = 1 if kind in ("pull", "push") else len(name)
+            for prefix in (name[:end] for end in range(shortest, len(name) + 1)):
+                at = bisect_left(entries, (prefix, ""))
+                while at < len(entries) and entries[at][1] == claim.shop:
+                    at += 1
+                for found, shop in entries[at : at + 1]:
+                    if found == prefix or found.startswith(name):
+                        yield shop
+
+
+def _entry(claim: Claim) -> tuple[bytes, str]:
+    return claim.rule.name_at(claim.shop), claim.shop
 
 
 def overlaps(claims: Iterable[Claim]) -> dict[Claim, str]:

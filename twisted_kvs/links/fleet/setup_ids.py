@@ -35,11 +35,16 @@ UNPROVEN = (
 _RANDOM_DIGITS = 8
 
 
+def unsigned(text: bytes) -> list[str]:
+    """Return the signatures of a head office without an auth file."""
+    return [""]
+
+
 class SetupIds(NamedTuple):
     """The ids of one head office."""
 
     rng: Random
-    signatures: Callable[[bytes], list[str]]
+    signatures: Callable[[bytes], list[str]] = unsigned
     """Signs a text with each secret, first with the one for new tokens.  Without any
     secret, the only signature is empty."""
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import math
+from collections.abc import AsyncGenerator, Mapping
+from contextlib import aclosing
 from dataclasses import dataclass
 from functools import partial
 
@@ -23,8 +25,8 @@ from twisted_kvs.links.calls.reports import Route
 from twisted_kvs.links.ends.reports import LinkReports
 from twisted_kvs.links.ends.store import record_key
 from twisted_kvs.links.fleet import changes
+from twisted_kvs.links.fleet.edits import CommonSetup
 from twisted_kvs.links.fleet.overlaps import Claim, claims_of, overlaps
-from twisted_kvs.links.fleet.setup_ids import SetupIds
 from twisted_kvs.links.fleet.shops import Shop
 from twisted_kvs.links.link_file import check_route
 
@@ -40,7 +42,6 @@ class FleetCommands:
 
     registry: Registry
     reports: LinkReports
-    ids: SetupIds
 
     async def change(self, change: LinkChange) -> ChangedLinks:
         try:
@@ -52,22 +53,31 @@ class FleetCommands:
         return await self.registry.updating(partial(self._change, change))
 
     async def _change(self, change: LinkChange, records: Records) -> ChangedLinks:
-        runtime = self.registry.store.node.runtime
-        linked = {n: one for n, one in records.shops.items() if one.state == "linked"}
+        registry, runtime = self.registry, self.registry.store.node.runtime
+        known = records.shops | {s.name: s for s in await registry.caught_up(records)}
+        linked = {n: one for n, one in known.items() if one.state == "linked"}
         shops, reports = _chosen(linked, change), await self.reports.last_reports()
-        changes.check_drops(shops, change)
+        if not shops and registry.store.node.settings.link:
+            raise BadRequest("this cluster is a shop; run this at head office")
+        changes.check_drops(shops, change, records.common)
+        edits = changes.edits_of(change, registry.members(), runtime.wall_us())
+        common = records.common.after(edits * change.all, now_us=runtime.wall_us())
         updated, answers = [], []
         for old in shops:
             await runtime.turn.wait_for_time()
             report = reports.get(old.name)
-            updated.append(new := changes.changed(old, change, report, self.ids))
+            new = changes.changed(old, change, edits, report, registry.ids)
+            updated.append(replace(new, common_at=common.changed_at))
             answers.append(changes.described(old, new, change, report))
-        changes.check_overlaps(records.shops, updated)
+        changes.check_overlaps(known, updated)
+        if change.all:
+            changes.check_common(common, change)
         if not change.dry_run:
             if change.ca:
-                await self.registry.store_ca(change.ca)
-            await self.registry.write(records, updated)
-        return ChangedLinks(links=answers)
+                await registry.store_ca(change.ca)
+            await registry.write_common(records, common)
+            await registry.write(records, updated)
+        return ChangedLinks(links=answers, for_all=common.lines())
 
     async def forget(self, names: list[str]) -> None:
         """Mark shops as revoked: their keys become ordinary, and their setups stay."""
@@ -106,11 +116,20 @@ class FleetCommands:
             else:
                 answers[claim.shop].changes.append(f"delete {_pattern(*claim)}")
         deleted, has_more = 0, False
+        common = records.common
+        if removal.all and common.edits:
+            now_us = self.registry.store.node.runtime.wall_us()
+            common = CommonSetup(changed_at=max(now_us, common.changed_at + 1))
         if not removal.dry_run:
+            await self.registry.write_common(records, common)
             await self.registry.write(records, removed.values())
             deleted, has_more = await self._delete([c for c in owned if c not in taken])
-        links = [*answers.values()]
-        return ChangedLinks(links=links, deleted_keys=deleted, has_more=has_more)
+        return ChangedLinks(
+            links=[*answers.values()],
+            for_all=common.lines(),
+            deleted_keys=deleted,
+            has_more=has_more,
+        )
 
     async def _removed(self, shop: Shop) -> Shop:
         """
@@ -131,23 +150,39 @@ class FleetCommands:
     async def _delete(self, claims: list[Claim]) -> tuple[int, bool]:
         """Delete keys for a while; return their number, and whether more are left."""
         store, deleted = self.registry.store, 0
-        until = store.node.runtime.now() + DELETING_S
-        for shop, rule in claims:
-            while keys := await self._some_keys(shop, rule):
-                if deleted and store.node.runtime.now() >= until:
+        now = store.node.runtime.now
+        began, until = now(), math.inf
+        async with aclosing(self._batches(claims)) as batches:
+            async for keys in batches:
+                if now() >= until:
                     return deleted, True
+                if not deleted:
+                    # Each request searches from the first shop.  Delete for at least as
+                    # long, or the searches would grow with the square of the fleet.
+                    until = now() + max(DELETING_S, now() - began)
                 await store.write(*map(Write, keys))
                 deleted += len(keys)
         return deleted, False
 
-    async def _some_keys(self, shop: str, rule: Rule) -> list[str]:
-        store, name = self.registry.store, rule.name_at(shop)
+    async def _batches(self, claims: list[Claim]) -> AsyncGenerator[list[str], None]:
+        """Yield the keys of some rules; the caller must delete each batch."""
+        store = self.registry.store
+        lists = [stored_key(r.db, r.name_at(s)) for s, r in claims if not r.is_mirror]
+        for start in range(0, len(lists), BATCH_WRITES):
+            await store.node.runtime.turn.wait_for_time()
+            if present := await store.etags(lists[start : start + BATCH_WRITES]):
+                yield [*present]
+        for shop, rule in claims:
+            while rule.is_mirror and (keys := await self._some_keys(shop, rule)):
+                yield keys
+
+    async def _some_keys(self, shop: str, mirror: Rule) -> list[str]:
+        store = self.registry.store
         await store.node.runtime.turn.wait_for_time()
-        if not rule.is_mirror:
-            return [*await store.etags([stored_key(rule.db, name)])]
+        prefix = encoded_key(mirror.db, mirror.name_at(shop))
         cursor: str | None = ""
         while cursor is not None:
-            page = await store.listing(encoded_key(rule.db, name), cursor)
+            page = await store.listing(prefix, cursor)
             if page.entries:
                 return [one.key for one in page.entries[: 4 * BATCH_WRITES]]
             cursor = page.next

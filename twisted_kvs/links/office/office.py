@@ -63,8 +63,11 @@ from twisted_kvs.links.ends.feeds import Pages
 from twisted_kvs.links.ends.local import LocalEnd
 from twisted_kvs.links.ends.pieces import UploadEnd
 from twisted_kvs.links.ends.reports import LinkReports
-from twisted_kvs.links.ends.store import LinkStore, shielded
+from twisted_kvs.links.ends.store import LinkStore, record_key, shielded
+from twisted_kvs.links.fleet.addresses import observed, untagged
+from twisted_kvs.links.fleet.setup_ids import SetupIds, unsigned
 from twisted_kvs.links.fleet.shops import OUTDATED, Shop
+from twisted_kvs.links.status import StoredReport
 from twisted_kvs.runtime.turn_budget import TurnBudget
 from twisted_kvs.service.auth_file import AuthFile
 from twisted_kvs.web.api import Answer, Stream
@@ -103,7 +106,9 @@ class Office:
 
     def __init__(self, store: LinkStore, auth_file: AuthFile | None) -> None:
         self._store, self._auth_file = store, auth_file
-        self.reports, self.registry = LinkReports(store), Registry(store)
+        sign = auth_file.signatures if auth_file else unsigned
+        self.registry = Registry(store, SetupIds(store.node.runtime.rng, sign))
+        self.reports = LinkReports(store)
         self._calls = BoundedCounter(CALLS_MAX, "requests of shops at once")
         self._turn = TurnBudget(store.node.runtime.clock)
         """Shops have a budget of their own, so that other clients do not queue behind
@@ -123,9 +128,14 @@ class Office:
         self._encoded_pages: WeakKeyDictionary[Page, bytes] = WeakKeyDictionary()
 
     async def answer(
-        self, token: LinkToken, text: bytes, body: bytes
+        self, token: LinkToken, text: bytes, body: bytes, dialled: str
     ) -> Answer | Stream:
-        """Answer the body of a request; ``text`` is the encoded access token."""
+        """
+        Answer the body of a request.
+
+        :param text: the encoded access token.
+        :param dialled: the URL at which the request has arrived.
+        """
         with self._counting(token):
             await self._turn.wait_for_time()
             shop = await self.registry.shop_of(token)
@@ -136,7 +146,10 @@ class Office:
                 return self._stream(token, shop, call, pages)
             if isinstance(call, RunUpload):
                 call = await shielded(self._take_upload(shop, call))
-            answer = await self._run(shop, call)
+            if isinstance(call, Report):
+                answer: Any = await self._answer_report(shop, call, dialled)
+            else:
+                answer = await self._run(shop, call)
         if isinstance(answer, Reported) and self._auth_file:
             now = self._store.node.runtime.wall_us() / 1e6
             renewed = self._auth_file.sign_link(token.renewed(now))
@@ -175,8 +188,6 @@ class Office:
 
     async def _run(self, shop: Shop, call: Call[Any]) -> Any:
         match call:
-            case Report():
-                return await self._answer_report(shop, call)
             case BeginUpload():
                 uploads = UploadEnd(self._store, shop.name, call.rule)
                 of_call = store_for(self._store, shop, call)
@@ -188,7 +199,17 @@ class Office:
                 return await self._fetch_piece(shop, call)
         return await self._end(shop, call).ask(call)
 
-    async def _answer_report(self, shop: Shop, report: Report) -> Reported:
+    async def _answer_report(
+        self, shop: Shop, report: Report, dialled: str
+    ) -> Reported:
+        shop, heard = await self.registry.current(shop), report.setup_id
+        if not (known := report.addresses):
+            old = await self.reports.value(
+                record_key("report", shop.name), StoredReport
+            )
+            last = old.report.addresses if old else None
+            known = observed(shop, report, dialled, last, self.registry.members())
+        report = replace(report, setup_id=untagged(heard), addresses=known)
         answer = await self._end(shop, report).ask(report)
         if report.is_outdated:
             # Refuse an outdated shop only now, so that ``kvs link ls`` has its report.
@@ -196,7 +217,7 @@ class Office:
         refusals = {one.rule: shop.refusal(one.rule) for one in report.rules}
         pauses = {one.rule: one for one in answer.pauses}
         pauses |= {r: RulePause(r, str(why)) for r, why in refusals.items() if why}
-        setup = await self.registry.setup_for(shop, report)
+        setup = await self.registry.setup_for(shop, report, heard)
         return replace(answer, pauses=[*pauses.values()], setup=setup)
 
     async def _take_upload(self, shop: Shop, run: RunUpload) -> Call[Any]:

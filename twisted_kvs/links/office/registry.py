@@ -9,6 +9,10 @@ So each write of a record also writes the key ``SHOPS_VERSION``, on the conditio
 this key is as it was before the records were read.  The slower request fails that
 condition.  ``updating`` runs it again, and it then finds the other rule and is refused.
 
+A thousand shops may make their first contact at once, each at any node.  So that a node
+need not read all records for each, the value of that key names the shops of the last
+few writes.
+
 ``Office`` calls ``shop_of`` for each call of a shop, and ``FleetCommands`` calls
 ``updating``.  The case is ``test_two_operators`` in ``tests/links/test_registry.py``.
 """
@@ -19,7 +23,8 @@ import math
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TypeVar
+from functools import cached_property
+from typing import TypeAlias, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -31,6 +36,7 @@ from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.errors import (
     BadConfiguration,
     ConditionFailed,
+    KVSError,
     Overloaded,
     Unauthorized,
 )
@@ -47,14 +53,26 @@ from twisted_kvs.links.ends.store import (
     value_of,
 )
 from twisted_kvs.links.fleet import changes
-from twisted_kvs.links.fleet.shops import Shop
+from twisted_kvs.links.fleet.addresses import Members, given_office, route_for
+from twisted_kvs.links.fleet.edits import ALL, CommonSetup
+from twisted_kvs.links.fleet.overlaps import ClaimIndex, claims_of
+from twisted_kvs.links.fleet.setup_ids import SetupIds
+from twisted_kvs.links.fleet.shops import OUTDATED, Shop
 from twisted_kvs.links.linked_keys import SHOPS, SHOPS_VERSION
+from twisted_kvs.links.pause import PAUSE, Pause
 
 BATCH_WRITES = 100
 """A change of all shops goes in batches, so that other clients need not wait."""
 KNOWN_S = 5.0
 """For so long the first contacts of new shops share one reading of the records."""
 TRIES_MAX = 5
+RECENT_MAX = 32
+"""How many writes the value of ``SHOPS_VERSION`` names."""
+TAGS_SINCE = 12
+"""The protocol version from which all members know the tags of ``fleet/addresses.py``.
+For an older member, a shop with a tag would differ."""
+_Recent: TypeAlias = list[tuple[str, str]]
+"""The last writes of single records, each with the version before it and its shop."""
 _T = TypeVar("_T")
 
 
@@ -69,6 +87,24 @@ class Records:
     """
     version: str = ""
     read_at: float = -math.inf
+    common: CommonSetup = field(default_factory=CommonSetup)
+    recent: _Recent = field(default_factory=list)
+
+    @cached_property
+    def index(self) -> ClaimIndex:
+        return ClaimIndex(self.shops.values())
+
+    def put(self, shop: Shop) -> None:
+        """Replace a record that has changed since the reading."""
+        if "index" in vars(self):
+            self.index.replace(self.shops.get(shop.name), shop)
+        self.shops[shop.name] = shop
+        self.etags.pop(shop.name, None)
+
+    def near(self, shop: Shop) -> dict[str, Shop]:
+        """Return the old record of a shop, and those with which it may overlap."""
+        names = [name for one in claims_of([shop]) for name in self.index.near(one)]
+        return {n: self.shops[n] for n in (shop.name, *names) if n in self.shops}
 
 
 class Registry:
@@ -76,8 +112,13 @@ class Registry:
 
     _log = Logger()
 
-    def __init__(self, store: LinkStore) -> None:
+    def __init__(self, store: LinkStore, ids: SetupIds | None = None) -> None:
         self.store, self._lock, self._known = store, DeferredLock(), Records()
+        self.ids = ids or SetupIds(store.node.runtime.rng)
+
+    async def common(self) -> CommonSetup:
+        read = await self.store.read(SHOPS + ALL)
+        return decoded(value_of(read), CommonSetup) or CommonSetup()
 
     async def shop(self, name: str) -> Shop | None:
         read = await self.store.read(SHOPS + name)
@@ -89,15 +130,37 @@ class Registry:
 
     async def read(self) -> Records:
         """Return the records of all shops, also of removed ones."""
-        records = Records(version=await self.version())
+        read = await self.store.read(SHOPS_VERSION)
+        recent = decoded(value_of(read), _Recent) or []
+        records = Records(version=read.etag, recent=recent)
         records.read_at = self.store.node.runtime.now()
         for entry in await self.store.entries(encoded_key(0, SHOPS.encode())):
-            if (shop := decoded(entry.value, Shop)) and shop.name:
+            if entry.key == SHOPS + ALL:
+                records.common = decoded(entry.value, CommonSetup) or CommonSetup()
+            elif (shop := decoded(entry.value, Shop)) and shop.name:
                 records.shops[shop.name], records.etags[shop.name] = shop, entry.etag
         return records
 
+    async def _refresh(self, records: Records) -> bool:
+        """Read the records that were written since; False if they are unknown."""
+        read = await self.store.read(SHOPS_VERSION)
+        if read.etag == records.version:
+            return True
+        recent = decoded(value_of(read), _Recent) or []
+        versions = [version for version, _ in recent]
+        if records.version not in versions:
+            return False
+        for _, name in recent[versions.index(records.version) :]:
+            if (shop := await self.shop(name)) is None:
+                return False
+            records.put(shop)
+        records.version, records.recent = read.etag, recent
+        return True
+
     async def shop_of(self, token: LinkToken) -> Shop:
-        """Return the record of a calling shop; a new file replaces its rules."""
+        """Return the record of a calling shop; make one for a new file."""
+        if token.sub == ALL:
+            raise Unauthorized(f"no shop can have the name {ALL}")
         shop = await self.shop(token.sub)
         if shop is not None and _is_known(shop, token):
             return shop
@@ -113,11 +176,41 @@ class Registry:
             token.rules.check()
         except BadConfiguration as error:
             raise Unauthorized(f"the token has invalid rules: {error}") from None
-        shop = changes.introduced(records.shops, token.rules, token.iat)
+        shop = changes.introduced(
+            shop, token.rules, token.iat, records.common, self.ids
+        )
+        [shop] = changes.without_overlaps(records.near(shop), [shop])
         await self.write(records, [shop])
-        for _, why in shop.refused:
+        for _, why in *shop.refused, *shop.unmet:
             self._log.warn("a rule of a new file is refused: {why}", why=why)
         return shop
+
+    async def current(self, shop: Shop) -> Shop:
+        """Return the record of a shop with the changes that it has missed."""
+        if not (shop.restored or changes.lags(shop, await self.common())):
+            return shop
+        # A running import would take the new record for a later change than its own.
+        if Pause.decode(value_of(await self.store.read(PAUSE))).restores:
+            return shop
+        with suppress(KVSError):  # The next report tries again.
+            shops = await shielded(self.updating(self._catch_up, KNOWN_S))
+            return shops.get(shop.name, shop)
+        return shop
+
+    async def _catch_up(self, records: Records) -> dict[str, Shop]:
+        if updated := await self.caught_up(records):
+            await self.write(records, updated)
+        return records.shops
+
+    async def caught_up(self, records: Records) -> list[Shop]:
+        """Return new records for all shops that have missed some change."""
+        updated, common = [], records.common
+        for shop in records.shops.values():
+            if shop.state == "linked" and (shop.restored or changes.lags(shop, common)):
+                await self.store.node.runtime.turn.wait_for_time()
+                update = changes.with_restored if shop.restored else changes.caught_up
+                updated.append(update(shop, common, self.ids))
+        return changes.without_overlaps(records.shops, updated) if updated else []
 
     async def updating(
         self, update: Callable[[Records], Awaitable[_T]], age_s: float = 0.0
@@ -135,7 +228,7 @@ class Registry:
                 await deferLater(self.store.node.runtime.clock, 0)
             for _ in range(TRIES_MAX):
                 is_old = self.store.node.runtime.now() - self._known.read_at >= age_s
-                if is_old or self._known.version != await self.version():
+                if is_old or not await self._refresh(self._known):
                     self._known = await self.read()
                 with suppress(ConditionFailed):
                     return await update(self._known)
@@ -146,9 +239,10 @@ class Registry:
     async def write(self, records: Records, shops: Iterable[Shop]) -> None:
         """Store new records, and admit the refused rules that overlap no more."""
         new = {one.name: one for one in shops if one != records.shops.get(one.name)}
-        # Skip the search if all shops are new: they end no overlap, and a thousand may
-        # make their first contact at once.
-        if not new or any(name in records.shops for name in new):
+        # Only the end of a rule ends an overlap, and a thousand shops may make their
+        # first contact at once.
+        before = claims_of(records.shops[name] for name in new if name in records.shops)
+        if not new or not {*before} <= {*claims_of(new.values())}:
             new |= {one.name: one for one in changes.admitted(records.shops | new)}
         batch, writes = list[Shop](), list[Write]()
         for number, shop in enumerate(new.values(), 1):
@@ -182,19 +276,43 @@ class Registry:
     ) -> None:
         await self.store.node.runtime.turn.wait_for_time()
         expects = (records.version,) if records.version else ()
-        version = Write(SHOPS_VERSION, b"0", expects)
+        recent = [*records.recent, *((records.version, one.name) for one in shops)]
+        recent = recent[-RECENT_MAX:] if len(shops) == 1 else []
+        version = Write(SHOPS_VERSION, msgspec.json.encode(recent), expects)
         records.version = await self.store.write(version, *writes)
+        records.recent = recent
         for shop in shops:
-            records.shops[shop.name] = shop
-            records.etags.pop(shop.name, None)
+            records.put(shop)
+
+    async def write_common(self, records: Records, common: CommonSetup) -> None:
+        """Store what is set for all shops, before the records that have it."""
+        if common != records.common:
+            write = Write(SHOPS + ALL, msgspec.json.encode(common))
+            await self._write_batch(records, [], [write])
+            records.common = common
 
     async def store_ca(self, certificates: str) -> None:
         key = record_key("ca", changes.ca_id(certificates))
         await self.store.write(Write(key, msgspec.json.encode(certificates)))
 
-    async def setup_for(self, shop: Shop, report: Report) -> Setup | None:
-        """Return the setup of a shop, if it is to replace the one in the report."""
-        if shop.standing(report)[0] != "pending":
+    def members(self) -> Members:
+        """Return the present and former members of this cluster."""
+        node = self.store.node
+        view = node.members.view
+        return Members(view.order or (node.me,), view.entries.keys() - view.members)
+
+    async def setup_for(self, shop: Shop, report: Report, heard: str) -> Setup | None:
+        """
+        Return the setup of a shop, if it is to replace the one in the report.
+
+        :param heard: the id of the shop's setup with its tag; the report has none.
+        """
+        assert report.addresses
+        setup_id, office = route_for(shop, report.addresses, self.members(), heard)
+        if self.store.node.protocol.version < TAGS_SINCE:
+            setup_id, office = shop.setup_id, given_office(shop, report.addresses)
+        standing, why = shop.standing(report)
+        if standing == "differs" or why == OUTDATED or setup_id == heard:
             return None
         ca = ""
         if shop.ca_id:
@@ -202,7 +320,7 @@ class Registry:
             if not (ca := decoded(value_of(read), str) or ""):
                 return None  # An import has not brought it back yet.
         rules = LinkRules.of(shop.name, shop.wanted())
-        return Setup(shop.setup_id, rules, Route(shop.office, ca), shop.added_by)
+        return Setup(setup_id, rules, Route(office, ca), shop.added_by)
 
 
 def _pushes(shop: Shop) -> set[Rule]:

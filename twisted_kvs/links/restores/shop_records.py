@@ -11,7 +11,7 @@ an import into a running head office would undo the removal of a shop, or let a 
 file in again.
 
 So the record that belongs to the newer file wins.  If both belong to the same file, the
-record that was changed last wins.
+record that was changed last wins.  So does the later of two ``CommonSetup``.
 """
 
 from __future__ import annotations
@@ -46,10 +46,12 @@ def restored_record(stored: bytes | None, saved: bytes | None) -> bytes | None:
     if ours.changed_at or theirs.state == "removed":
         return None
     # No operator has changed the stored record: a shop with a newer file has created
-    # it.  A new file does not end a quota or a pause, so take those from the backup.
+    # it.  A new file ends no change, so take the quota and the pause from the backup.
+    # The registry applies its other changes at the shop's next report.
     kept = {"quota": theirs.quota, "is_paused": theirs.is_paused}
     fields = msgspec.json.decode(stored) | {k: one for k, one in kept.items() if one}
-    return msgspec.json.encode(fields)
+    restored = msgspec.json.decode(saved or b"") | {"restored": None}
+    return msgspec.json.encode(fields | {"restored": restored})
 
 
 def _decoded(value: bytes | None) -> _Record | None:

@@ -64,6 +64,7 @@ from twisted_kvs.links.calls.reports import (
 )
 from twisted_kvs.links.clock_offset import ClockOffset
 from twisted_kvs.links.fleet.follower import Follower, Router
+from twisted_kvs.links.fleet.shops import is_proving
 from twisted_kvs.links.status import OTHER_MACHINE, SHARED_FILE, WAITS_FOR_TURN
 
 from .clocks import Clocks
@@ -225,6 +226,8 @@ class Link:
         if setup and follower.setup_id == reported:
             await self.router.hear(self._answer_of(self.office).cluster, setup.route)
             await follower.follow(setup)
+        elif not (setup or reported or follower.setup_id):
+            await follower.follow_file()
 
     def _replace_tasks(self) -> None:
         """Stop the rules that the shop no longer has, and start the new ones."""
@@ -437,7 +440,8 @@ class Link:
     def _news(self, end: End, rules: list[RuleStatus]) -> object:
         """Return the part of the status whose change is reported to an end at once."""
         clocks = self._clocks.changes, self._clocks.settled_changes
-        setup = self.follower.setup_id, bool(self._setup_obstacle())
+        obstacle, addresses = self._setup_obstacle(), self.router.addresses
+        setup = self.follower.setup_id, bool(obstacle), is_proving(obstacle), addresses
         common = self._checks.get(end), clocks, setup
         if end is self.office:  # Counts and texts can wait: a line may be metered.
             return common, [
@@ -538,6 +542,7 @@ class Link:
             setup_id=setup_id,
             obstacle=self._setup_obstacle(),
             allow=self.follower.allowance.prefixes,
+            addresses=self.router.addresses,
         ).moved_to(self.world.wall_s())
         if self.world.now() - self._report_refused_at > REFUSAL_S:
             self._report_bytes_max = REPORT_BYTES_MAX

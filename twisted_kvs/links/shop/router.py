@@ -43,7 +43,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.links.calls.reports import Route
+from twisted_kvs.links.calls.reports import Addresses, Route
+from twisted_kvs.links.fleet.shops import NOT_STORED, STORED, UNANSWERED
 
 from . import ways
 from .transfer import World
@@ -111,7 +112,7 @@ class _Probes(NamedTuple):
     failures: int = 0
     ended_at: float = -math.inf
     jitter: float = 1.0
-    reason: str = "it has not answered yet"
+    reason: str = UNANSWERED
 
     def due_at(self, limit_s: float) -> float:
         return self.ended_at + self.jitter * min(2.0 ** min(self.failures, 20), limit_s)
@@ -147,16 +148,21 @@ class ProvingRouter:
         wanted, trusted = self._wanted, self._trusted
         if not (unproven := ways.unproven(wanted, trusted)):
             is_stored = self._trust.routes == self._stored.routes
-            return "" if is_stored else "the shop has not stored its new addresses yet"
+            return "" if is_stored else NOT_STORED
         reasons = [f"{way.url}: {self._reason(way)}" for way in unproven[:REASONS_MAX]]
         if more := len(unproven) - len(reasons):
             reasons.append(f"and {more} more")
         has_moved = {*trusted} <= {*ways.ways_of(wanted)}
         state = "does not use all of them" if has_moved else "still uses the old ones"
-        return (
-            f"the shop has stored the addresses and CA, but {state} "
-            f"({'; '.join(reasons)})"
-        )
+        return f"{STORED}, but {state} ({'; '.join(reasons)})"
+
+    @property
+    def addresses(self) -> Addresses:
+        # Leave out a way that a restart would lose, or that the shop is giving up.
+        stored = ways.ways_of(*self._stored.routes)
+        kept = [one for one in self._trusted if one in stored] or stored
+        urls, in_file = tuple(sorted({one.url for one in kept})), self.in_file.office
+        return Addresses(in_file, () if {*urls} == {*in_file} else urls)
 
     def _reason(self, way: Way) -> str:
         if ways.is_downgrade(way, self._trusted):
