@@ -218,7 +218,9 @@ class Office:
         pauses = {one.rule: one for one in answer.pauses}
         pauses |= {r: RulePause(r, str(why)) for r, why in refusals.items() if why}
         setup = await self.registry.setup_for(shop, report, heard)
-        return replace(answer, pauses=[*pauses.values()], setup=setup)
+        # The shop would act on a choice before it has heard that its rule was dropped.
+        choices = {} if setup else answer.choices
+        return replace(answer, choices=choices, pauses=[*pauses.values()], setup=setup)
 
     async def _take_upload(self, shop: Shop, run: RunUpload) -> Call[Any]:
         """Return the call in an upload, checked as if it had come whole."""
