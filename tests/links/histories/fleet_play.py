@@ -280,6 +280,8 @@ class FleetPlay(Play):
         shop = self._record()
         if shop and shop.is_paused:
             self.go_on()
+        if shop and shop.unmet:  # A newer file has a lane under its other name.
+            self._set(drop=[rule for rule, _ in shop.unmet])
         if pried := [one for one in _wanted(shop) if one in FORBIDDEN.values()]:
             self.wait(8)
             self._choose_for_lanes(self.chain.office)
