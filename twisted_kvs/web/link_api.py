@@ -6,6 +6,7 @@ The package ``links`` does the work.
 
 from __future__ import annotations
 
+from codecs import BOM_UTF8
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Literal, Protocol, TypeVar
@@ -14,7 +15,7 @@ import msgspec
 from twisted.internet.defer import Deferred, ensureDeferred
 
 from twisted_kvs.core.errors import BadRequest
-from twisted_kvs.core.keys.link_rules import MESSAGE_BYTES_MAX
+from twisted_kvs.core.keys.link_rules import MESSAGE_BYTES_MAX, Rule
 from twisted_kvs.core.messages.link_changes import ChangedLinks, LinkChange, LinkRemoval
 from twisted_kvs.metrics import Kind, Metric
 
@@ -23,7 +24,7 @@ from .app import answers, app
 from .bulk.hooks import LoadHook
 from .bulk.target import NodeTarget
 from .messages.bodies import Success, to_json
-from .messages.parsing import parse_query
+from .messages.parsing import parse_json, parse_query
 from .port.request import HttpRequest, Right
 
 PATH, GZIP = "/v1/link", "application/gzip"
@@ -45,6 +46,18 @@ class Check(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     links: list[str]
     """The names of some links; empty for all."""
+
+
+class _GivenRule(Rule, frozen=True, forbid_unknown_fields=True):
+    """
+    A rule of an operator.  With ``as`` for ``at_office``, it would hand out other keys.
+    ``Rule`` itself must take the fields of a newer shop.
+    """
+
+
+class _GivenRules(msgspec.Struct, frozen=True):
+    add: list[_GivenRule] = []
+    drop: list[_GivenRule] = []
 
 
 class Identities(msgspec.Struct, frozen=True, kw_only=True):
@@ -182,6 +195,7 @@ class LinkApi:
         # A rule can hand any keys to a shop, or let the shop replace them.
         _check_rights(request, Right.READ, Right.WRITE)
         body = _body(request, LinkChange, "links and a change")
+        _body(request, _GivenRules, "rules")
         pending = ensureDeferred(self._links().change(body))
         return pending.addCallback(lambda changed: Answer(200, to_json(changed)))
 
@@ -215,7 +229,9 @@ def _check_rights(request: HttpRequest, *rights: Right) -> None:
 
 
 def _body(request: HttpRequest, kind: type[_T], content: str) -> _T:
+    text = request.body.removeprefix(BOM_UTF8)
     try:
-        return msgspec.json.decode(request.body, type=kind)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        parse_json(text)  # It refuses deep nesting, and a field that is given twice.
+        return msgspec.json.decode(text, type=kind)
+    except (BadRequest, msgspec.DecodeError) as error:
         raise BadRequest(f"expected JSON with {content}: {error}") from None
