@@ -8,7 +8,7 @@ from twisted_kvs.links.calls.reports import Route
 class FixedRoute:
     """A ``Router`` that ignores each route."""
 
-    obstacle = ""
+    obstacle = ca_id = ""
     addresses = None
 
     async def load(self) -> None:

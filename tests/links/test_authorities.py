@@ -8,7 +8,11 @@ import trustme
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.cli.admin.certificate_authority import load_key, make_ca, make_key
+from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.links.authorities import doubts, why_unusable
+from twisted_kvs.links.office import fleet_commands
+
+from .review_cases import ReviewCase
 
 KEY, NOW = load_key(make_key()), datetime.now(UTC)
 EXPIRED = make_ca(KEY, datetime(2001, 1, 2, tzinfo=UTC)).decode()
@@ -34,3 +38,28 @@ class VerdictTests(SynchronousTestCase):
         leaf = issuing.issue_cert("office", common_name="node").cert_chain_pems[0]
         [doubt] = doubts(OTHER + (issuing.cert_pem.bytes() + leaf.bytes()).decode())
         self.assertRegex(doubt, "CN=node.* is no CA")
+
+
+class ShopTests(ReviewCase):
+    """The shop gets its old CA, and a second one that is of no use."""
+
+    def each_ca(self) -> list[tuple[str, str]]:
+        old = self.old.cert_pem.bytes().decode()
+        return [(old + OTHER[:-2], "cut off"), (old + EXPIRED, "has expired")]
+
+    def test_head_office_refuses_it(self) -> None:
+        for ca, words in self.each_ca():
+            error = self.assertRaises(BadRequest, self.chain.set, ca=ca)
+            self.assertIn(words, str(error))
+
+    def test_the_shop_names_it_and_goes_on(self) -> None:
+        """Head office of 0.9.0 hands out such a CA."""
+        self.patch(fleet_commands, "check_ca", lambda *_: None)
+        for ca, words in self.each_ca():
+            self.announce(ca=ca)
+            self.restart_shop()
+            self.reconnect()
+            status = self.after(0)
+            self.assertEqual(status.setup, "refused")
+            self.assertIn(words, status.setup_reason)
+        self.assertEqual(self.announce(ca=ca.replace(EXPIRED, OTHER)).setup, "latest")

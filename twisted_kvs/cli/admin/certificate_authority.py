@@ -15,7 +15,7 @@ from tempfile import NamedTemporaryFile
 from typing import TypeAlias
 
 from cryptography import x509
-from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
@@ -86,10 +86,17 @@ class Authority:
         if not for_key:
             raise BadConfiguration("expected the CA's certificate as PEM, for its key")
         self._ca_cert = max(for_key, key=lambda one: one.not_valid_after_utc)
+        self._has_rival = any(
+            one not in for_key and not _has_signed(one, self._ca_cert) for one in parsed
+        )
         self._key = key
         self._now = now
         if self._ca_cert.not_valid_after_utc <= now:
             raise BadConfiguration("the CA has expired; replace it")
+
+    def as_successor(self) -> bytes:
+        """Return the CA's certificate if it may be replacing another one; else b""."""
+        return self._ca_cert.public_bytes(_PEM) if self._has_rival else b""
 
     def certify(self, key: Key, hosts: Iterable[str]) -> bytes:
         """Return a node's certificate for these host names and IP addresses."""
@@ -142,6 +149,14 @@ class Authority:
             public = self._key.public_key()
             return x509.AuthorityKeyIdentifier.from_issuer_public_key(public)
         return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_id)
+
+
+def _has_signed(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
+    try:
+        certificate.verify_directly_issued_by(issuer)
+    except (ValueError, TypeError, InvalidSignature):
+        return False
+    return True
 
 
 def names_host(pem: bytes, host: str) -> bool:

@@ -56,6 +56,7 @@ from twisted_kvs.service.configuration.options import directory_name, parse_site
 from twisted_kvs.slots import COUNTS
 from twisted_kvs.text import decode
 
+from .ca_change import check_shops
 from .certificate_authority import (
     NODE_LIFE,
     Authority,
@@ -113,6 +114,8 @@ class ClusterFiles:
         """The existing ``node.env`` files in which ``add`` has changed ``KVS_JOIN``."""
         self.with_new_patterns: list[Path] = []
         """The existing ``node.env`` files that ``add_patterns`` has changed."""
+        self._new_ca = b""
+        """The CA that has signed new certificates, if ``ca.crt`` has another one."""
 
     def read_plan(self) -> ClusterPlan | None:
         """
@@ -197,6 +200,12 @@ class ClusterFiles:
             if plan.groups == 1 and (served := {n: p for n, p in ports.items() if p}):
                 name = f"haproxy-{site}.cfg" if site else "haproxy.cfg"
                 self._generate(top / name, haproxy_config(served))
+
+    def check_new_ca(self, warn: Callable[[str], None]) -> None:
+        """Raise ``BadConfiguration`` if the prepared certificates may strand a shop."""
+        has_cluster = (self._directory / PLAN).exists()
+        if self._new_ca and has_cluster and self._directory / SECRET not in self._new:
+            check_shops(self._directory, self._new_ca, warn)
 
     def _update_seeds(
         self, node: Name, plan: ClusterPlan, nodes: Sequence[Name]
@@ -455,6 +464,7 @@ class ClusterFiles:
         hosts += [host for host in LOCAL_HOSTS if not authority.why_refused([host])]
         node_key = self._key(folder / NODE_KEY)
         self._new[folder / NODE_CERT] = authority.certify(node_key, hosts)
+        self._new_ca = authority.as_successor()
 
     def _original(self, name: str) -> bytes:
         """

@@ -146,20 +146,25 @@ def _patterns(_: object, __: object, texts: Sequence[str]) -> tuple[str, ...]:
     "overwritten, and old data directories open only with it: copy it first.  "
     "Takes no NODE.",
 )
+@flag("--force", "Make certificates of a new CA even if that may cut off a shop.")
 @click.option("--for", multiple=True, hidden=True, expose_value=False)  # Not needed.
 def init(
     nodes: Sequence[str],
     directory: str,
     update_copies: bool,
     start_over: bool,
+    force: bool,
     **options: Any,
 ) -> None:
     """
     Write secrets, certificates and settings for a cluster.
 
     NODE is the address at which other nodes and clients reach a node: HOST, or
-    HOST:PORT if the port is not 8080.  No node is contacted.  For several sites, write
-    SITE=NODE,NODE for each, as in: berlin=db1,db2 paris=db3,db4
+    HOST:PORT if the port is not 8080.  For several sites, write SITE=NODE,NODE for
+    each, as in: berlin=db1,db2 paris=db3,db4
+
+    Nodes are contacted only while the CA is replaced, to ask whether their shops have
+    the new one.
 
     The nodes of the first call found the cluster.  A node of a later call joins it when
     it starts.  A later call changes only haproxy.cfg, KVS_JOIN of the first nodes, and
@@ -171,12 +176,7 @@ def init(
     at the top of --dir: they cannot be made again.
     """
     given = PatternSettings._make(map(options.pop, PatternSettings._fields))
-    if not (nodes or update_copies or start_over or any(given)):
-        raise click.UsageError("Missing argument 'NODE...'.")
-    if any(given):
-        _check_not_list_items(nodes)
-    if nodes and start_over:
-        raise click.UsageError("--start-over takes no NODE; add new nodes before it")
+    _check_usage(nodes, given, update_copies=update_copies, start_over=start_over)
     # Imported late, since this loads Twisted and cryptography, which is slow.
     from twisted_kvs.cli.admin.cluster_files import ClusterFiles
 
@@ -194,6 +194,8 @@ def init(
             plan = files.start_over(plan)
             named = plan.view
         files.add(plan, named, sites)
+        if not force:
+            files.check_new_ca(warn)
         if update_copies:
             files.update_copies()
         written = files.write()
@@ -224,6 +226,21 @@ def init(
         echo("\n".join(_about_seeds(files.with_new_seeds)))
     for warning in warnings:
         echo(warning, err=True)
+
+
+def _check_usage(
+    nodes: Sequence[str],
+    given: PatternSettings,
+    *,
+    update_copies: bool,
+    start_over: bool,
+) -> None:
+    if not (nodes or update_copies or start_over or any(given)):
+        raise click.UsageError("Missing argument 'NODE...'.")
+    if any(given):
+        _check_not_list_items(nodes)
+    if nodes and start_over:
+        raise click.UsageError("--start-over takes no NODE; add new nodes before it")
 
 
 def _check_not_list_items(nodes: Sequence[str]) -> None:

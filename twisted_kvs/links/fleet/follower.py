@@ -93,6 +93,10 @@ class Router(Protocol):
     def addresses(self) -> Addresses | None:
         """The addresses that the shop has; None if it does not dial."""
 
+    @property
+    def ca_id(self) -> str:
+        """Names the CA that the shop has stored last; empty for those of the system."""
+
     async def load(self) -> None:
         """Use the stored addresses; this works while head office is unreachable."""
 

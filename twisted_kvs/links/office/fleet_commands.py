@@ -21,6 +21,7 @@ from twisted_kvs.core.messages.link_changes import (
     LinkRemoval,
 )
 from twisted_kvs.core.messages.requests import Write
+from twisted_kvs.links.authorities import check_ca
 from twisted_kvs.links.calls.reports import Route
 from twisted_kvs.links.ends.reports import LinkReports
 from twisted_kvs.links.ends.store import record_key
@@ -46,6 +47,8 @@ class FleetCommands:
     async def change(self, change: LinkChange) -> ChangedLinks:
         try:
             check_route(Route(tuple(change.office), change.ca))
+            if change.ca:
+                check_ca(change.ca, self.registry.store.node.runtime.wall_us() / 1e6)
             for rule in *change.add, *change.drop:
                 rule.check()
         except BadConfiguration as error:

@@ -543,6 +543,7 @@ class Link:
             obstacle=self._setup_obstacle(),
             allow=self.follower.allowance.prefixes,
             addresses=self.router.addresses,
+            ca_id=self.router.ca_id,
         ).moved_to(self.world.wall_s())
         if self.world.now() - self._report_refused_at > REFUSAL_S:
             self._report_bytes_max = REPORT_BYTES_MAX

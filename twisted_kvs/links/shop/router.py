@@ -44,6 +44,7 @@ from msgspec.structs import replace
 
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.links.calls.reports import Addresses, Route
+from twisted_kvs.links.fleet.changes import ca_id
 from twisted_kvs.links.fleet.shops import NOT_STORED, STORED, UNANSWERED
 
 from . import ways
@@ -76,6 +77,9 @@ class Dialler(Protocol):
 
     def use_ways(self, trusted: Sequence[Way]) -> None:
         """Send all calls over these ways from now on."""
+
+    def why_unusable(self, ca: str, wall_s: float) -> str:
+        """Return the part of a CA that the shop cannot use; empty if there is none."""
 
     async def identities_at(self, way: Way) -> list[str]:
         """Ask which cluster a way leads to, without the access token."""
@@ -134,6 +138,7 @@ class ProvingRouter:
         shop uses that of its file."""
         self._trust = self._stored = _Trust(self.in_file, (self.in_file,))
         self._probes: dict[Way, _Probes] = {}
+        self._ca_fault = ""
 
     @property
     def _wanted(self) -> Route:
@@ -144,7 +149,14 @@ class ProvingRouter:
         return ways.ways_of(*self._trust.routes)
 
     @property
+    def ca_id(self) -> str:
+        return self._wanted.ca and ca_id(self._wanted.ca)
+
+    @property
     def obstacle(self) -> str:
+        # A proof shows only that the CA of today's certificates is usable.
+        if self._ca_fault:
+            return f"the shop cannot use all of its CA, which has {self._ca_fault}"
         wanted, trusted = self._wanted, self._trusted
         if not (unproven := ways.unproven(wanted, trusted)):
             is_stored = self._trust.routes == self._stored.routes
@@ -176,6 +188,11 @@ class ProvingRouter:
             self._trust = self._stored = stored
             self.dialler.use_ways(self._trusted)
         self._heard = await self.records.load(_WANTED, Route) or Route()
+        self._check_ca()
+
+    def _check_ca(self) -> None:
+        ca = self._wanted.ca
+        self._ca_fault = ca and self.dialler.why_unusable(ca, self.world.wall_s())
 
     async def hear(self, cluster: str, route: Route | None) -> None:
         self._trust = replace(self._trust, cluster=cluster or self._trust.cluster)
@@ -185,6 +202,7 @@ class ProvingRouter:
             await self.records.save(_WANTED, heard)
             if heard != self._heard:
                 self._heard, self._probes = heard, {}
+                self._check_ca()
 
     async def _save_trust(self) -> None:
         while (trust := self._trust) != self._stored:

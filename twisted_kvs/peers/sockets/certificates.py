@@ -3,13 +3,16 @@ The TLS certificates of a node, reloaded when their files change.
 
 Invariant: there is always a usable certificate.  If new files are broken, the node goes
 on with what it read before.
+
+Peers and clients get a new certificate at once.  Shops get it only after a review,
+since they may lack its CA (``links/office/certificate_review.py``).
 """
 
 from __future__ import annotations
 
 import os
 import ssl
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, NamedTuple
@@ -23,6 +26,8 @@ from twisted_kvs.runtime.clock import seconds
 
 RETRY_S = 1.0
 """Interval for loading files again that were unusable and have not changed."""
+KEPT_UNTIL_S = 3600.0
+"""So long before the old certificate expires, shops get the new one without review."""
 _EXPIRED = 10
 """OpenSSL's ``X509_V_ERR_CERT_HAS_EXPIRED``."""
 
@@ -46,6 +51,20 @@ class _Contexts(NamedTuple):
     server: ssl.SSLContext
     client: ssl.SSLContext
     expires: float
+    chain: tuple[bytes, ...]
+    """The node's certificate and its CAs up to a trusted one, in DER; empty if it had
+    expired."""
+
+
+class Replacement(NamedTuple):
+    """A certificate that shops still get, and the one that all others get."""
+
+    old: ssl.SSLContext
+    new: ssl.SSLContext
+    old_issuer: Bundle
+    """The CA that has signed the old one; that certificate itself if it is trusted."""
+    kept_until: float
+    """When shops get the new one in any case, in seconds since the epoch."""
 
 
 _FileStats = tuple[tuple[int, ...], ...]
@@ -56,17 +75,24 @@ class Certificates:
 
     _log = Logger()
 
-    def __init__(self, files: TlsFiles, *, now: Callable[[], float] = seconds) -> None:
+    def __init__(
+        self,
+        files: TlsFiles,
+        *,
+        now: Callable[[], float] = seconds,
+        wall_us: Callable[[], int] | None = None,
+    ) -> None:
         """
         Load the certificate, the key and the CA certificates.
 
         :param now: returns monotonic seconds.
+        :param wall_us: the wall clock of a node that reviews each ``replacement``.
         :raises BadConfiguration: with one line, if they cannot be used.
         """
         self.files = files
         self._stats = self._stat_files()
-        self._contexts = _read(files)
-        self._now = now
+        self._contexts = self._of_shops = _read(files)
+        self._now, self._wall_us = now, wall_us
         self._problem = ""
         """Why the latest TLS files cannot be used; empty if they are in use."""
         self._tried_at = 0.0
@@ -76,6 +102,24 @@ class Certificates:
 
     def client(self) -> ssl.SSLContext:
         return self._newest().client
+
+    def server_for_shops(self) -> ssl.SSLContext:
+        replacement = self.replacement()
+        return replacement.old if replacement else self._of_shops.server
+
+    def replacement(self) -> Replacement | None:
+        """Return the change that waits for ``approve``; None if none does."""
+        new, old = self._newest(), self._of_shops
+        until = old.expires - KEPT_UNTIL_S
+        if new.chain == old.chain or not self._wall_us or until < self._wall_us() / 1e6:
+            self._of_shops = new
+            return None
+        return Replacement(old.server, new.server, _bundle(old.chain[:2][-1:]), until)
+
+    def approve(self, replacement: Replacement) -> None:
+        """Give shops the new certificate, unless the files have changed again."""
+        if replacement.new is self._contexts.server:
+            self._of_shops = self._contexts
 
     def expires(self) -> float:
         """
@@ -153,7 +197,7 @@ def _read(files: TlsFiles) -> _Contexts:
             f"a PEM file with the private key of {files.certificate}, not encrypted"
         ) from None
     try:
-        expires = _expires(server, client)
+        expires, chain_der = _expires(server, client), tuple(_chain(server, client))
     except ssl.SSLCertVerificationError as error:
         if error.verify_code != _EXPIRED:
             raise BadConfiguration(
@@ -162,8 +206,8 @@ def _read(files: TlsFiles) -> _Contexts:
                 f"({error.verify_message})"
             ) from None
         # Start with an expired certificate, too: it can be renewed without a restart.
-        expires = 0.0
-    return _Contexts(server, client, expires)
+        expires, chain_der = 0.0, ()
+    return _Contexts(server, client, expires, chain_der)
 
 
 def client_context(
@@ -238,8 +282,11 @@ def _expires(server: ssl.SSLContext, client: ssl.SSLContext) -> float:
 
 
 def _trusting(authorities: set[bytes], *, partial_chain: bool) -> ssl.SSLContext:
-    blocks = (ssl.DER_cert_to_PEM_cert(one).encode() for one in sorted(authorities))
-    return client_context(Bundle(tuple(blocks), ""), partial_chain=partial_chain)
+    return client_context(_bundle(sorted(authorities)), partial_chain=partial_chain)
+
+
+def _bundle(certificates: Iterable[bytes]) -> Bundle:
+    return Bundle(tuple(ssl.DER_cert_to_PEM_cert(c).encode() for c in certificates), "")
 
 
 def _chain(server: ssl.SSLContext, client: ssl.SSLContext) -> dict[bytes, int]:

@@ -206,15 +206,18 @@ class TlsServer(TlsConnection):
         *,
         refuse: Callable[[], None] | None,
         defer: Callable[[Callable[[], None]], bool] = lambda _: False,
+        for_shops: Callable[[], ssl.SSLContext] | None = None,
     ) -> None:
         """
         :param context: returns the server's TLS context; called when TLS begins.
         :param refuse: called when plain text begins; None: plain text is allowed.
         :param defer: returns whether a ``PATIENT`` handshake must wait; it then calls
             its argument later.
+        :param for_shops: takes the place of ``context`` for such a handshake.
         """
         super().__init__(protocol)
         self._context, self._refuse, self._defer = context, refuse, defer
+        self._for_shops = for_shops or context
 
     def dataReceived(self, data: bytes) -> None:
         """
@@ -240,7 +243,8 @@ class TlsServer(TlsConnection):
         data, self._deferred_input, self._has_begun = self._deferred_input, b"", True
         if data and self.connected:
             if data[0] == HANDSHAKE:
-                self.begin(self._context(), is_server=True)
+                context = self._for_shops if PATIENT in data else self._context
+                self.begin(context(), is_server=True)
             elif self._refuse is not None:
                 self._refuse()
             super().dataReceived(data)

@@ -53,5 +53,9 @@ class HttpPort(Connections, Factory):
         required = certificates.files.required
         refuse = partial(connection.refuse_tls_mismatch, _PLAIN) if required else None
         return TlsServer(
-            connection, certificates.server, refuse=refuse, defer=self._defer
+            connection,
+            certificates.server,
+            refuse=refuse,
+            defer=self._defer,
+            for_shops=certificates.server_for_shops,
         )

@@ -24,6 +24,7 @@ from twisted_kvs.core.errors import (
     Unauthorized,
     error_of,
 )
+from twisted_kvs.links import authorities
 from twisted_kvs.links.calls import gzip_messages
 from twisted_kvs.links.calls.base import Answer, Call
 from twisted_kvs.links.calls.ends import ANSWERS, Closed, RequestTooLarge
@@ -193,6 +194,9 @@ class RemoteOffice:
         self._probing.close()
 
     # Probes.
+
+    def why_unusable(self, ca: str, wall_s: float) -> str:
+        return authorities.why_unusable(ca, wall_s)
 
     async def identities_at(self, way: Way) -> list[str]:
         check_route(Route((way.url,), way.ca))
