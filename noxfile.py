@@ -266,10 +266,9 @@ def histories(session: nox.Session) -> None:
     """Simulate more histories; run the tests that repeat most five times as long."""
     session.run(*SIMULATE, "--large", "--runs=260", "--seed=41")
     session.run(*SIMULATE, "--small", "--runs=240", "--seed=161")
+    session.run(*SIMULATE[:3], "--links", "--runs=40", "--seed=1")
     names = (
         "tests.simulation.test_convergence",
-        "tests.links.test_histories",
-        "tests.links.test_harsh_histories.DrawnTests",
         "tests.simulation.workloads.test_redis_races.HealthyTests"
         ".test_all_histories_are_linearizable",
         "tests.requests.routing.test_policy.RaceTests.test_one_of_several_wins",

@@ -348,5 +348,10 @@ MODE_FAULTS = (
     Fault("site-cut", "a site reaches no other site", "lost by: site cut"),
     Fault("site-nat", "a site dials out, but cannot be dialled", "lost by: NAT"),
     Fault("site-restart", "the nodes of a site restart in order", "site restarted"),
+    Fault("line-cut", "a shop cannot reach head office", "line cut"),
+    Fault("lost-answer", "a call of a link arrives late, unanswered", "answer lost"),
+    Fault("restored-end", "a shop or head office is restored", "end restored"),
+    Fault("new-setup", "head office changes a shop's setup", "setup changed"),
+    Fault("choice", "an operator resumes a held rule", "hold resumed"),
 )
 """The faults that only some histories have; they are counted, and never provoked."""

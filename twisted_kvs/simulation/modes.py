@@ -406,12 +406,16 @@ EARLY = Mode(
     checkers=("early answers",),
 )
 
-MODES: Mapping[str, Mode] = MappingProxyType(
-    {
-        mode.name: mode
-        for mode in (PLAIN, MERGING, QUEUES, EVICTIONS, SITES, GROUPS, MAJORITY, EARLY)
-    }
+LINKS = Mode(
+    name="links",
+    percent=0,  # ``link_drawing.py`` joins the plans of several clusters.
+    workloads=(),
+    counts=range(1),
+    checkers=("mirrors", "link queues", "link status", "setups", "lines"),
 )
+
+_ALL = PLAIN, MERGING, QUEUES, EVICTIONS, SITES, GROUPS, MAJORITY, EARLY, LINKS
+MODES: Mapping[str, Mode] = MappingProxyType({mode.name: mode for mode in _ALL})
 _VALUES = PLAIN, MERGING, QUEUES
 
 

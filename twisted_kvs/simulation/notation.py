@@ -2,7 +2,7 @@
 Histories as text: ``partition members=n2; put node=n2 key=1; heal``.
 
 Each argument has the name of the operation's parameter.  ``n2`` is the node with the
-index 2.  A client, key or draw that is left out is 0.
+index 2.  A client, key, draw or shop that is left out is 0.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from .fault_kinds import Op
 from .testbed import OPERATIONS
 
 _NODES = frozenset({"alone", "at", "dead", "node", "one", "other", "target", "writer"})
-_USUALLY_ZERO = frozenset({"client", "draw", "key"})
+_USUALLY_ZERO = frozenset({"client", "draw", "key", "shop"})
 _ARGUMENT = re.compile(r"\s+(\w+)=('[^']*'|\S*)")
 
 

@@ -46,6 +46,9 @@ def summary(result: Result) -> list[str]:
         f" / {events['read stale'] + events['write stale']:,}",
         f"{'merging commands / joins':<28}"
         f"{events['merging command']:>14,} / {events['joins judged']:,}",
+        f"{'mirrored keys / elements':<28}{events['keys mirrored']:>14,}"
+        f" / {events['elements moved']:,}, in {events['links have moved data']:,}"
+        " histories",
         f"{'messages':<28}{totals.messages:>14,}",
         f"{'virtual hours':<28}{totals.virtual_s / 3600:>14.1f}",
         f"{'slowest answer':<28}{slowest_s:>12.3f} s, seed {slowest}",
@@ -139,7 +142,8 @@ def violation(
     rerun = f"to run the original history again: {command(options, broken.plan.seed)}"
     if isinstance(broken.plan, ComparisonPlan):
         return [*headline, rerun]
-    has_sites, history = broken.plan.sites is not None, broken.plan.history
+    has_sites = any(one.sites for one in (broken.plan, *broken.plan.shops))
+    history = broken.plan.history
     return [
         *headline,
         "shortest history found that breaks the same promise:",

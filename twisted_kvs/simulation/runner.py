@@ -33,6 +33,8 @@ from .drawing import draw
 from .excuses.events import Event
 from .fault_kinds import FAULTS, MODE_FAULTS
 from .histories import SMALL_HISTORY, Plan, run
+from .link_drawing import draw_links
+from .modes import LINKS
 from .shrinking import PROGRESS_EVERY_S, ShrinkBudget, shrink, shrink_comparison
 from .simulation import Simulation
 from .small_histories import draw_small
@@ -52,6 +54,9 @@ take about the same time in total.
 COMPARISON_SHARE = 0.1
 """The fraction of large histories that are comparisons, if no mode is given.  They
 take about a fifth of the time."""
+LINKS_SHARE = 0.08
+"""The fraction of large histories that have links, if no mode is given.  They take
+about a quarter of the time."""
 TRACE_LINES_MAX = 100_000
 INTERRUPTED = 128 + signal.SIGINT
 """Exit status after Ctrl-C."""
@@ -304,6 +309,11 @@ def plan_of(seed: int, order: RunOptions) -> Plan | ComparisonPlan:
     modes = [name for name in order.modes if name not in (SMALL_HISTORY, LARGE_HISTORY)]
     if SMALL_HISTORY in order.modes or (seed % LARGE_EVERY and not order.modes):
         return draw_small(seed, modes, order.faults)
+    is_linked = (
+        not modes and Random(f"{LINKS.name} or not {seed}").random() < LINKS_SHARE
+    )
+    if LINKS.name in modes or is_linked:
+        return draw_links(seed, modes, order.faults)
     may_compare = not modes and "partition" in order.faults
     is_drawn = may_compare and Random(f"{CONTROL} {seed}").random() < COMPARISON_SHARE
     if is_drawn or CONTROL in order.modes:

@@ -18,6 +18,7 @@ from .small_histories import SMALL_FORMS
 _T = TypeVar("_T")
 PROGRESS_EVERY_S = 5.0
 """The time between two progress lines."""
+_SIMPLE_SHOPS = [Plan(seed=1, nodes=n, k=n, history=()) for n in (2, 1)]
 
 
 @dataclass(eq=False, repr=False)
@@ -148,7 +149,11 @@ def _simplifiers(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
     yield lambda old: replace(old, commit_ms=0)
     yield lambda old: replace(old, older=False)
     yield lambda old: replace(old, page_items=0)
-    for nodes in range(2, plan.nodes):
+    if plan.shops:
+        yield lambda old: replace(old, shops=old.shops[:1])
+        for simple in _SIMPLE_SHOPS:
+            yield partial(replace, shops=(simple,))
+    for nodes in range(1 if plan.shops else 2, plan.nodes):
         yield partial(_with_nodes, nodes=nodes)
     forms = {one.name: one for one in SMALL_FORMS} | every_form((*FAULTS, DESTRUCTIVE))
     for index, (name, *arguments) in enumerate(plan.history):

@@ -58,15 +58,19 @@ class Testbed:
         nodes: int,
         k: int,
         sites: Sites | None = None,
+        beside: SimulatedCluster | None = None,
     ) -> None:
         """Prepare a healthy cluster of ``nodes`` nodes, the first ``k`` as replicas."""
         self.seed = seed
-        self.cluster = SimulatedCluster(seed, k=k, settings=settings, disk_s=DISK_S)
+        self.cluster = SimulatedCluster(
+            seed, k=k, settings=settings, disk_s=DISK_S, beside=beside
+        )
+        self.subnet = f"10.0.{len(self.cluster.world) - 1}"
         self.events: Counter[str] = Counter()
         """Counts events by name, such as the faults that have had an effect."""
         self.monitor = Monitor(self.cluster, self.events)
         self.timeline, self.verdicts = self.monitor.timeline, self.monitor.verdicts
-        self.names = [parse_name(f"10.0.0.{i + 9}:8080") for i in range(nodes)]
+        self.names = [parse_name(f"{self.subnet}.{i + 9}:8080") for i in range(nodes)]
         self.new_nodes: list[Name] = []
         """The nodes that were added after the start of the cluster."""
         self.pauses: Counter[int] = Counter()

@@ -15,29 +15,28 @@ MUTATIONS = (
         "a count that lacks forgotten deletes is shown as exact",
         "page.reset and bool(self.since)",
         "False",
-        "tests.links.test_harsh_histories.StatusTests"
-        ".test_a_forgotten_delete_during_a_cut",
+        "tests.simulation.test_links.StatusTests.test_a_forgotten_delete_during_a_cut",
     ),
     Mutation(
         "links",
         "the shop shows an idle rule as live during an import",
         "pauses = self._answer_of(self.office).pauses",
         "pauses = []",
-        "tests.links.test_harsh_histories.StatusTests.test_a_killed_import",
+        "tests.simulation.test_links.StatusTests.test_a_killed_import",
     ),
     Mutation(
         "links",
         "a large value does not wait while its first part travels",
         "batch.progress.since\n        self._count_waiting()",
         "batch.progress.since",
-        "tests.links.test_harsh_histories.StatusTests.test_a_large_value_under_way",
+        "tests.simulation.test_links.StatusTests.test_a_large_value_under_way",
     ),
     Mutation(
         "links",
         "a page that has waited behind an upload counts as the latest",
         "self._polled_at + READ_S - now",
         "0",
-        "tests.links.test_harsh_histories.LineTests.test_sales_on_a_slow_line",
+        "tests.simulation.test_links.LineTests.test_sales_on_a_slow_line",
     ),
     Mutation(
         "links",

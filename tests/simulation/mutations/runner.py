@@ -164,7 +164,9 @@ def main(arguments: Iterable[str]) -> int:
             print(f"{mutation} ({killer})" if isinstance(killer, str) else mutation)
         return 0
     if given.drawn:
-        chosen = [replace(mutation, killer=Search()) for mutation in chosen]
+        chosen = [
+            replace(one, killer=Search(*{one.rule} & {"links"})) for one in chosen
+        ]
     began = time.monotonic()
     os.environ["PYTHONHASHSEED"] = "0"
     # Else each process would compile what it imports, if Python writes no bytecode.

@@ -108,6 +108,10 @@ def demo(
 
 
 _KINDS = "control", "small", "large"
+_EXCLUSIVE = (
+    *(("small", one) for one in ("large", "groups", "links")),
+    ("links", "groups"),
+)
 _fault_choice = click.Choice(tuple(FAULTS))
 
 
@@ -166,6 +170,7 @@ _fault_choice = click.Choice(tuple(FAULTS))
 @flag(
     "--early", "In every history the primary answers Redis writes before their commit."
 )
+@flag("--links", "Every history has a head office and shops; each draws the rest.")
 @flag(
     "--control", "Every history compares a cluster with one that collects no garbage."
 )
@@ -235,9 +240,9 @@ def simulate(
     if options["control"] and len(order.modes) > 1:
         other = next(name for name in order.modes if name != "control")
         raise click.UsageError(f"--control cannot be combined with --{other}")
-    for other in "large", "groups":
-        if options["small"] and options[other]:
-            raise click.UsageError(f"--small cannot be combined with --{other}")
+    for one, other in _EXCLUSIVE:
+        if options[one] and options[other]:
+            raise click.UsageError(f"--{one} cannot be combined with --{other}")
     if trace_file is not None:
         # Find out now whether the file is writable, not after hours of simulation.
         _write(trace_file, "")

@@ -259,6 +259,9 @@ class WiredLine:
             return True
         [text] = gzip_messages.Splitter().feed(body)
         self.calls.append(call := gzip_messages.decode(text, _CALLS))
+        if observe := branch.machines.network.observe:
+            rule = getattr(call, "rule", "")
+            observe(f"{self._node.me} -> head office: {type(call).__name__} {rule}")
         if (late_s := branch.loses(call)) is None:
             return True
         self._open.remove(far)
