@@ -578,7 +578,7 @@ def links(session: nox.Session) -> None:
     modules = (
         *("nat", "moves", "example", "dialling", "restores"),
         "first_shop.GuideTests",
-        *("tokens", "updates", "celery", "proxies", "systemd"),
+        *("tokens", "updates", "celery", "proxies", "systemd", "new_ca"),
     )
     names = session.posargs or [f"tests.process.links.test_{one}" for one in modules]
     run_tests(session, *switch, PYTHON, *TRIAL, "-j4", *names)
