@@ -53,15 +53,18 @@ from .args import Args
 from .collection_chunks import CollectionChunk
 from .keyspace.keyspace import Keyspace
 from .keyspace.pages import PagedItems
-from .replies import Reply
+from .replies import RedisError, Reply
 
 EXAMINED_MAX, _LEAF_ITEMS = 2000, 8
-"""One step examines about this many items, which takes some milliseconds.  A page
+"""The feed examines about this many items for a patch, in some milliseconds.  A page
 counts as ``_LEAF_ITEMS`` items, even if it is empty."""
 ITEMS_MAX = EXAMINED_MAX
-"""The limit for the items of one patch; a source never sends more."""
+"""The limit for the items that a source sends in one patch."""
 NO_COLLECTION = -1
 """The reply of ``KVS.PATCH`` if the key has no collection of the patch's kind."""
+STRICT = b"STRICT"
+_ITEM_US = 3
+"""The cost of finding the position of an item."""
 
 
 class Patch(NamedTuple):
@@ -73,19 +76,24 @@ class Patch(NamedTuple):
     items: Items
     field_expiries: Expiries
     expires: int
-    may_grow: bool = True
-    """
-    Whether to write new and longer items.  A full cluster applies only the other
-    changes.
-    """
 
     def pack(self) -> bytes:
-        return encode((self.kind.value, *self[1:]))
+        # The last release needs the last field: whether the patch may add data.
+        return encode((self.kind.value, *self[1:], True))
 
     @classmethod
     def of(cls, packed: bytes) -> Patch:
         fields = decode(packed, type=_Packed)
-        return cls(ValueKind(fields[0]), *fields[1:])
+        return cls(ValueKind(fields[0]), *fields[1:-1])
+
+    def over(self, earlier: Patch) -> Patch:
+        """Return one patch for an earlier one and this; it reuses this one's items."""
+        for name, content in earlier.items.items():
+            if not _is_inside(position_of(name), self.spans):
+                self.items[name] = content
+                if name in earlier.field_expiries:
+                    self.field_expiries[name] = earlier.field_expiries[name]
+        return self._replace(spans=merged_spans([*self.spans, *earlier.spans]))
 
 
 _Packed: TypeAlias = tuple[bytes, list[Span], Items, Expiries, int, bool]
@@ -161,61 +169,44 @@ def changed_pages(
 
 def patch(keyspace: Keyspace, args: Args) -> Reply:
     """
-    KVS.PATCH: make some spans of a collection equal to a ``Patch``.
+    KVS.PATCH key patch [STRICT]: make some spans of a collection equal to a ``Patch``.
 
-    The reply is ``NO_COLLECTION``, or the position up to which the spans are equal.  If
-    that is below ``POSITIONS``, run the command again for the rest.
+    The reply is ``POSITIONS``, up to which the spans are equal, or ``NO_COLLECTION``.
+    With ``STRICT`` the latter is an error, so that the step writes nothing.
     """
     key, new = args.key(), Patch.of(args.take())
     if keyspace.kind(key) is not new.kind:
+        if args.rest():
+            raise RedisError("ERR no collection of the patch's type")
         return NO_COLLECTION
-    old, obsolete, examined = keyspace.items(key, new.kind), dict[bytes, bytes](), 0
-    reached = POSITIONS
-    for found, position in _leaves(old, new.spans):
-        obsolete |= {name: one for name, one in found.items() if name not in new.items}
-        if (examined := examined + _LEAF_ITEMS + len(found)) > EXAMINED_MAX:
-            reached = position
-            break
+    old: Items = {}
+    for found, _ in _leaves(keyspace.items(key, new.kind), new.spans):
+        old |= found
+    items = {
+        name: content
+        for name, content in args.meter.charging(new.items.items(), _ITEM_US)
+        if _is_inside(position_of(name), new.spans)
+    }
+    expiries = keyspace.field_expiries(key, old)
+    changed = {
+        name: content
+        for name, content in args.meter.each(items.items())
+        if old.get(name) != content
+        or expiries.get(name) != new.field_expiries.get(name)
+    }
     if keyspace.expiry(key) != new.expires:
         keyspace.renew(key, new.expires)
     # Add before removing: a collection without items would lose its TTL.
-    growth = _put_changed(keyspace, key, new._replace(items=_items_upto(new, reached)))
-    if gone := [name for name in obsolete if name in keyspace.items(key, new.kind)]:
-        keyspace.remove(key, new.kind, gone)
-    if growth > sum(len(name) + len(content) for name, content in obsolete.items()):
-        keyspace.access.note_growth()
-    return reached
-
-
-def _items_upto(new: Patch, end: int) -> Items:
-    """
-    Return the items of a patch below a position, since each of the others may need a
-    page of its own.  Return at least one item, which keeps the collection alive.
-    """
-    inside = {
-        name: position
-        for name in new.items
-        if _is_inside(position := position_of(name), new.spans)
-    }
-    names = [name for name, position in inside.items() if position < end]
-    return {name: new.items[name] for name in names or [*inside][:1]}
-
-
-def _put_changed(keyspace: Keyspace, key: str, new: Patch) -> int:
-    """Write the items that differ; return by how many bytes they grow."""
-    shown = keyspace.items(key, new.kind)
-    old = {name: one for name in new.items if (one := shown.get(name)) is not None}
-    old_expiries = keyspace.field_expiries(key, old)
-    changed, growth = dict[bytes, bytes](), 0
-    for name, content in new.items.items():
-        added = len(content) - (len(old[name]) if name in old else -len(name) - 1)
-        has_same_ttl = old_expiries.get(name) == new.field_expiries.get(name)
-        if (old.get(name) != content or not has_same_ttl) and (
-            new.may_grow or added <= 0
-        ):
-            changed[name], growth = content, growth + added
     if changed:
         keyspace.put_items(key, new.kind, changed, VALUE_BYTES_MAX)
         expiries = {n: at for n, at in new.field_expiries.items() if n in changed}
         keyspace.expire_fields(key, expiries)
-    return growth
+    if gone := [name for name in old if name not in items]:
+        keyspace.remove(key, new.kind, gone)
+    if _size(items) > _size(old):
+        keyspace.access.note_growth()
+    return POSITIONS
+
+
+def _size(items: Items) -> int:
+    return len(items) + sum(map(len, items)) + sum(map(len, items.values()))

@@ -19,6 +19,7 @@ from twisted_kvs.links.calls.checks import (
 from twisted_kvs.links.calls.mirrors import NAMES_MAX, Change
 
 from .mirrors import MirrorEnd
+from .repairs import reading_of
 from .walks import ItemWalk, KeyWalk, Visit
 
 RANGE_COUNT, RANGE_BYTES = 64, 16 * 1024
@@ -61,7 +62,7 @@ def _joined(digests: list[bytes]) -> bytes:
 
 async def list_ranges(end: MirrorEnd, call: ListRanges) -> Ranges:
     """Divide the source's next keys or items into ranges, each with a digest."""
-    past = await end.payload(call.since)
+    past = await end.payload(call.since, call.past)
     walk, budget = _walk(end, call.value, past), _Budget(WALK_COUNT, WALK_BYTES)
     ranges, large, digests = list[Range](), list[str](), list[bytes]()
     order, size = "", 0
@@ -83,8 +84,10 @@ async def list_ranges(end: MirrorEnd, call: ListRanges) -> Ranges:
             budget.spend(visit)
         else:
             ranges.append(Range("", _joined(digests)))
-    shape = await end.shape(call.value.name, past) if call.value else ""
-    return Ranges(ranges, large, shape)
+    if call.value is None:
+        return Ranges(ranges, large)
+    shape = await end.shape(name := call.value.name, past)
+    return Ranges(ranges, large, shape, await reading_of(end, call, name, past))
 
 
 async def compare_ranges(end: MirrorEnd, call: CompareRanges) -> list[int]:

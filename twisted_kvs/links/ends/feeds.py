@@ -12,6 +12,7 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.core.errors import NotServing
 from twisted_kvs.core.messages.results import Watched
+from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.links.calls.ends import Closed
 from twisted_kvs.links.calls.mirrors import (
     Follow,
@@ -36,9 +37,9 @@ class Pages:
     async def open(
         cls, end: MirrorEnd, call: Follow, cache: WeakKeyDictionary[Watched, Page]
     ) -> Pages:
-        return cls(
-            end, await end.watch(call.since, with_patches=call.with_patches), cache
-        )
+        past = await end.payload(call.past) if end.rule.is_mirror else EMPTY_PAYLOAD
+        watch = await end.watch(call.since, with_patches=call.with_patches, past=past)
+        return cls(end, watch, cache)
 
     async def read(self) -> Page:
         if (watched := await self._watch.next()) is None:

@@ -26,6 +26,7 @@ from . import dispatch
 from .feeds import Pages, ReadAhead
 from .mirrors import MirrorEnd
 from .office_time import moved
+from .parts import Snapshots
 from .pauses import unpaused
 from .reports import LinkReports
 from .setups import unless_dropped
@@ -47,6 +48,8 @@ class LocalEnd:
     turn: TurnBudget | None = None
     """At head office: the time that the calls of shops get in one reactor turn."""
     offset: ClockOffset = field(default_factory=ClockOffset)
+    snapshots: Snapshots = field(default_factory=Snapshots)
+    """At head office: shared by all shops."""
 
     async def ask(self, call: Call[Answer]) -> Answer:
         # Yield to the event loop: without a data directory, no call ever waits.
@@ -64,7 +67,7 @@ class LocalEnd:
             store = await unless_dropped(store, self.shop, call.rule)
         ahead_us = self.offset.ahead_us
         answer = await dispatch.answer(
-            store, self.shop, moved(call, ahead_us), ahead_us
+            store, self.shop, moved(call, ahead_us), ahead_us, self.snapshots
         )
         return moved(answer, -ahead_us)
 

@@ -29,6 +29,7 @@ from twisted_kvs.links.calls.mirrors import (
     Change,
     Page,
     Part,
+    Publish,
     ReadItems,
     ReadPart,
     States,
@@ -59,6 +60,8 @@ def moved(message: _Message, by_us: int) -> _Message:
         new = replace(new, change=moved(new.change, by_us))
     elif isinstance(new, Apply | Update | Page | Part | States):
         new = replace(new, changes=[moved(one, by_us) for one in new.changes])
+    elif isinstance(new, Publish):
+        new = replace(new, patches=[moved(one, by_us) for one in new.patches])
     return cast(_Message, new)
 
 

@@ -16,7 +16,16 @@ from twisted_kvs.commands.collection_chunks import (
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.pages.paths import POSITIONS, Span, spans_from
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.links.calls.mirrors import Change, ReadItems, ReadKeys, States
+from twisted_kvs.links.calls.checks import ListRanges
+from twisted_kvs.links.calls.mirrors import (
+    Change,
+    Items,
+    Reading,
+    ReadItems,
+    ReadKeys,
+    ReadPart,
+    States,
+)
 
 from .mirrors import MirrorEnd, items_field, kind_of_large, spans_of
 from .walks import Item, read_items_from
@@ -36,24 +45,41 @@ async def read_keys(end: MirrorEnd, call: ReadKeys) -> States:
         change = end.change_of(entries[keys[name]]) if name in keys else Change(name)
         shape = await end.shape(name, past) if change.is_large else ""
         changes.append(replace(change, name=name, shape=shape))
-    return States(changes, await _changing(end, call))
+    changing, _ = await _changing(end, call.since, call.names, past)
+    return States(changes, changing)
 
 
-async def _changing(end: MirrorEnd, call: ReadKeys) -> list[str]:
-    changed: set[str] = set()
-    with closing(await end.watch(call.since, values=False)) as watch:
+async def _changing(
+    end: MirrorEnd, since: str, names: list[str], past: Payload
+) -> tuple[list[str], str]:
+    """Return the names that may have changed, and a checkpoint of this moment."""
+    changed, checkpoint = set[str](), since
+    with closing(await end.watch(since, values=False, past=past)) as watch:
         for _ in range(FEED_PAGES_MAX):
-            if (page := await watch.next()) is None or page.reset:
+            if (page := await watch.next()) is None:
                 break
             changed.update(end.name(entry.key) for entry in page.entries)
+            checkpoint = page.checkpoint
+            if page.reset or changed.issuperset(names):
+                break
             if page.live:
-                return [name for name in call.names if name in changed]
-    return call.names
+                return [name for name in names if name in changed], checkpoint
+    return names, checkpoint
 
 
-async def read_items(end: MirrorEnd, call: ReadItems) -> Change | None:
+async def reading_of(
+    end: MirrorEnd, call: ReadPart | ReadItems | ListRanges, name: str, past: Payload
+) -> Reading | None:
+    """Return the ``Reading`` for a read that has just ended, if its call asks."""
+    if not call.past:
+        return None
+    changing, checkpoint = await _changing(end, call.since, [name], past)
+    return Reading(not changing, checkpoint)
+
+
+async def read_items(end: MirrorEnd, call: ReadItems) -> Items | None:
     """Return a patch for the first spans; None if the collection has been replaced."""
-    change, past = call.change, await end.payload(call.since)
+    change, past = call.change, await end.payload(call.since, call.past)
     if not (kind := kind_of_large(change)).is_collection:
         raise BadRequest("only a hash, set or zset has spans")
     spans, bytes_max = spans_of(change), min(call.bytes_max, CHUNK_BYTES)
@@ -62,10 +88,14 @@ async def read_items(end: MirrorEnd, call: ReadItems) -> Change | None:
         return None
     contents = {item.name: item.content for item in items}
     expiries = {item.name: item.expires for item in items if item.expires}
-    return replace(
-        change,
-        spans=[(first, min(last, reached)) for first, last in spans if first < reached],
-        items=items_field(CollectionChunk(kind, contents, 1, 0, expiries).pack()),
+    return Items(
+        change.name,
+        change.write,
+        change.is_large,
+        change.shape,
+        [(first, min(last, reached)) for first, last in spans if first < reached],
+        items_field(CollectionChunk(kind, contents, 1, 0, expiries).pack()),
+        await reading_of(end, call, change.name, past),
     )
 
 

@@ -1,21 +1,22 @@
 """
-Writes the changes of a mirror at its target, so that a refused key stops no other.
+Writes the changes of a mirror at its target: in one step, or else so that a refused key
+stops no other.
 
 A shop mirrors ``price:``, and is full, because head office has written 30 keys
 ``price:junk:N`` of 10 kB.  Head office then writes many prices, and deletes the junk.
 A batch of writes is atomic.  If one refused price failed its whole call, the mirror
 would repeat that call for ever, unless the deletes that make room fit into it too.
 
-So the target writes what fits, deletes first.  It splits a refused batch into halves,
-down to single keys.  Its answer names each refused key with the room that it needs.
-The mirror goes on, the junk is deleted, and the prices follow
-(``mirrors/wanted_keys.py``).
+So the target then writes what fits, deletes first.  It splits a refused batch into
+halves, down to single keys, and never splits the patches of one key.  Its answer names
+each refused key with the room that it needs.  The mirror goes on, the junk is deleted,
+and the prices follow (``mirrors/wanted_keys.py``).
 
 The answer alone is not enough, because it may get lost while the mirror's record, which
 stores its progress, has already moved past the keys.  So the target also sets
 ``has_skipped`` in that record.  A mirror that finds the flag compares the two ends.
 
-``dispatch.answer`` calls ``update`` for each ``Update`` call.
+``dispatch.answer`` calls ``update`` and ``publish``.
 
 The cases are ``test_deletes_pass_refused_keys`` and
 ``test_a_lost_answer_names_the_refused_keys`` in ``tests/links/test_checks.py``.  See
@@ -30,22 +31,26 @@ import msgspec
 from msgspec.structs import replace
 
 from twisted_kvs.commands.list_chunks import chunk_of
-from twisted_kvs.commands.patches import ITEMS_MAX, NO_COLLECTION, Patch
+from twisted_kvs.commands.patches import ITEMS_MAX, NO_COLLECTION, STRICT, Patch
 from twisted_kvs.core.crdt.draft import BYTES_MAX
 from twisted_kvs.core.errors import (
     BadRequest,
     CapReached,
+    ConditionFailed,
     NotServing,
     StorageFull,
     TooLarge,
 )
 from twisted_kvs.core.gc.usage import value_bytes
+from twisted_kvs.core.keys.databases import database_and_name
+from twisted_kvs.core.keys.validation import stored_key
 from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.pages.paths import spans_from
 from twisted_kvs.links.calls.mirrors import (
     NEVER,
     Change,
     Progress,
+    Publish,
     Stored,
     Update,
     Updated,
@@ -57,7 +62,7 @@ from twisted_kvs.web.messages.kinds import (
 )
 
 from .mirrors import MirrorEnd, batches, decode_value, kind_of_large, spans_of, write_of
-from .store import Record
+from .store import Command, Record
 
 _NO_ROOM, _INVALID = (CapReached, StorageFull), (BadRequest, TooLarge)
 
@@ -83,17 +88,31 @@ class _Updating:
 
     async def run(self) -> Updated:
         end, call = self._end, self._call
-        patches = [change for change in call.changes if change.is_large]
         writes = end.abandoned_parts(call.stored, call.record) + await self._writes()
+        patches = await self._patches()
         *earlier, last = batches(writes)
-        if not (earlier or patches):
-            with suppress(*_NO_ROOM, *_INVALID):
+        with suppress(*_NO_ROOM, *_INVALID):
+            if not (earlier or patches):
                 return await self._finish(last)
+            if (patches or call.is_atomic) and end.has_whole_steps:
+                return await self._finish_in_one_step(writes, patches)
         for batch in *earlier, last:
             await self._write_what_fits(batch)
-        for change in patches:
-            await self._patch(change)
+        for name, patch in patches.items():
+            await self._patch(name, patch)
         return await self._finish([])
+
+    async def _patches(self) -> dict[str, Patch]:
+        by_name: dict[str, list[Change]] = {}
+        for change in self._call.changes:
+            if change.is_large:
+                by_name.setdefault(change.name, []).append(change)
+        self._unpatched = [name for name in by_name if not self._end.name_fits(name)]
+        return {
+            name: await _joined(self._end, changes)
+            for name, changes in by_name.items()
+            if name not in self._unpatched
+        }
 
     async def _writes(self) -> list[Write]:
         """Return the writes of whole values, after the deletes that make room."""
@@ -166,42 +185,110 @@ class _Updating:
         old_bytes = value_bytes(key, len(old_value)) if old_value else 0
         return max(value_bytes(key, len(value)) - old_bytes, 1)
 
-    async def _patch(self, change: Change) -> None:
-        if not self._end.name_fits(change.name):
-            self._unpatched.append(change.name)
-            return
-        patch = _parse_patch(change)
-        try:
-            await self._run_patch(change.name, patch)
-        except _NO_ROOM as error:
-            room = (await self._end.store.least_room(for_mirror=True)).bytes
-            self._refuse(change.name, error, min(room + len(change.items), NEVER - 1))
-            await self._run_patch(change.name, patch._replace(may_grow=False))
-
-    async def _run_patch(self, name: str, patch: Patch) -> None:
+    async def _patch(self, name: str, patch: Patch) -> None:
         end = self._end
-        while True:
-            await end.store.node.runtime.turn.wait_for_time()
-            replies = await end.store.run(
-                end.on_key(b"KVS.PATCH", name, patch.pack()),
-                only_if=(self._record.condition,),
-                for_mirror=True,
-            )
-            if replies == [NO_COLLECTION]:
+        try:
+            if not await _run_patch(end, end.key(name), patch, self._record):
                 self._unpatched.append(name)
-                return
-            if replies:  # A retried request may have lost its reply; then run it again.
-                patch = patch._replace(spans=spans_from(patch.spans, replies[0]))
-                if not patch.spans:
-                    return
+        except _NO_ROOM as error:
+            # The patch may replace as much as it writes, so its growth is unknown.
+            room = (await end.store.least_room(for_mirror=True)).bytes
+            size = sum(map(len, patch.items)) + sum(map(len, patch.items.values()))
+            self._refuse(name, error, min(room + size + 1, NEVER - 1))
+        except TooLarge as error:
+            self._refuse(name, error, 0)
 
-    async def _finish(self, writes: list[Write]) -> Updated:
-        progress = self._call.record
+    @property
+    def _progress(self) -> Progress:
         if self._refused or self._unpatched:
-            progress = replace(progress, has_skipped=True)
-        record = await self._end.write(self._record, [progress], writes)
+            return replace(self._call.record, has_skipped=True)
+        return self._call.record
+
+    def _answer(self, record: Record[Progress]) -> Updated:
         stored = Stored(record.values, record.etag)
         return Updated(stored, self._refused, self._reason, self._unpatched)
+
+    async def _finish(self, writes: list[Write]) -> Updated:
+        end = self._end
+        return self._answer(await end.write(self._record, [self._progress], writes))
+
+    async def _finish_in_one_step(
+        self, writes: list[Write], patches: dict[str, Patch]
+    ) -> Updated:
+        """Write all values, all patches and the record, or raise and write none."""
+        end, progress = self._end, self._progress
+        wall_us = end.store.node.runtime.wall_us()
+        commands = [
+            _on_key(b"KVS.PUT", one.key, one.value, b"%d" % one.expires_at(wall_us))
+            if one.value
+            else _on_key(b"DEL", one.key)
+            for one in [*writes, self._record.replacement([progress])]
+        ]
+        commands += [
+            end.on_key(b"KVS.PATCH", name, patch.pack(), STRICT)
+            for name, patch in patches.items()
+        ]
+        only_if = (self._record.condition,)
+        await end.store.run(*commands, only_if=only_if, for_mirror=True)
+        # A step does not return the ETags of its keys.
+        record = await end.store.record(end.record_key, Progress)
+        if [one.id for one in record.values] != [progress.id]:
+            raise ConditionFailed("the record of the mirror has changed")
+        return self._answer(record)
+
+
+async def publish(end: MirrorEnd, call: Publish) -> bool | None:
+    """Patch the hidden copy of a large value, and give it its name."""
+    key, hidden = end.key(call.name), stored_key(end.rule.db, end.temporary_name)
+    record = Record[Progress](end.record_key, [], call.etag)
+    if call.patches:
+        patch = await _joined(end, call.patches)
+        if not await _run_patch(end, hidden, patch, record):
+            raise BadRequest(f"the parts of {call.name!r:.200} are gone")
+    only_if = [record.condition]
+    command = _on_key(b"RENAME", hidden, database_and_name(key)[1])
+    if call.only_new and await end.store.etags([key]):
+        command = _on_key(b"DEL", hidden)
+    elif call.only_new:
+        only_if.append(Write(key, None, (), checks_only=True))
+    await end.store.run(command, only_if=tuple(only_if))
+    return True if call.patches else None
+
+
+def _on_key(command: bytes, key: str, *words: bytes) -> Command:
+    database, name = database_and_name(key)
+    return database, [command, name, *words]
+
+
+async def _run_patch(
+    end: MirrorEnd, key: str, patch: Patch, record: Record[Progress]
+) -> bool:
+    """Write a patch unless the record has changed; False if there is no collection."""
+    while True:
+        await end.store.node.runtime.turn.wait_for_time()
+        replies = await end.store.run(
+            _on_key(b"KVS.PATCH", key, patch.pack()),
+            only_if=(record.condition,),
+            for_mirror=True,
+        )
+        if replies == [NO_COLLECTION]:
+            return False
+        if replies:  # A retried request may have lost its reply; then run it again.
+            # A primary of the last release writes a long patch only in part.
+            patch = patch._replace(spans=spans_from(patch.spans, replies[0]))
+            if not patch.spans:
+                return True
+
+
+async def _joined(end: MirrorEnd, changes: list[Change]) -> Patch:
+    """Return one patch with the effect of several; it has the TTL of the last."""
+    joined = _parse_patch(changes[-1])
+    for change in reversed(changes[:-1]):
+        await end.store.node.runtime.turn.wait_for_time()
+        if (earlier := _parse_patch(change)).kind is not joined.kind:
+            raise BadRequest("the patches of a key have different kinds")
+        joined = joined.over(earlier)
+    return joined
 
 
 def _size(write: Write) -> int:

@@ -61,6 +61,7 @@ from twisted_kvs.links.calls.queues import Accept, Confirm, LastReceived
 from twisted_kvs.links.calls.reports import Report, Reported, RulePause
 from twisted_kvs.links.ends.feeds import Pages
 from twisted_kvs.links.ends.local import LocalEnd
+from twisted_kvs.links.ends.parts import Snapshots
 from twisted_kvs.links.ends.pieces import UploadEnd
 from twisted_kvs.links.ends.reports import LinkReports
 from twisted_kvs.links.ends.store import LinkStore, record_key, shielded
@@ -119,7 +120,7 @@ class Office:
         self._upload_bytes = BoundedCounter(
             store.node.settings.memory.uploads_bytes, "bytes of uploads at once"
         )
-        self._long_answers = LongAnswers()
+        self._long_answers, self._snapshots = LongAnswers(), Snapshots()
         self._next_reconnect_at = -math.inf
         self._streams: dict[str, list[_FeedBody]] = {}
         self._pages: WeakKeyDictionary[Watched, Page] = WeakKeyDictionary()
@@ -184,7 +185,8 @@ class Office:
 
     def _end(self, shop: Shop, call: Call[Any]) -> LocalEnd:
         store = store_for(self._store, shop, call)
-        return LocalEnd(store, shop.name, self._pages, self.reports, self._turn)
+        shared = self._pages, self.reports, self._turn
+        return LocalEnd(store, shop.name, *shared, snapshots=self._snapshots)
 
     async def _run(self, shop: Shop, call: Call[Any]) -> Any:
         match call:

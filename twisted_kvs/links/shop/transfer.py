@@ -124,8 +124,11 @@ class Transfer:
         if self._feed is not None:
             self._feed.close()
 
-    async def _follow(self, since: str = "", *, with_patches: bool = False) -> Feed:
-        self._feed = await self.source.follow(Follow(self.rule, since, with_patches))
+    async def _follow(
+        self, since: str = "", *, with_patches: bool = False, past: str = ""
+    ) -> Feed:
+        call = Follow(self.rule, since, with_patches, past)
+        self._feed = await self.source.follow(call)
         return self._feed
 
     def _advance(self, *, is_done: bool) -> None:

@@ -208,7 +208,7 @@ class PacedFeed:
         stream.was_live |= page.live
         if page.live and now - sent_at > LATE_S:
             self._end_stream()
-            return self._pass_on(replace(page, live=False), sent_at)
+            return self._pass_on(replace(page, live=False, is_late=True), sent_at)
         return self._pass_on(page, now)
 
     def _measure(self, stream: _Stream, page: Page, sent_at: float) -> None:
@@ -238,11 +238,11 @@ class PacedFeed:
         self._download = None
         self._fetches = not page.live and fit_count < STREAMED_PAGES_MIN
         if self._now() - download.began > LATE_S:
-            page = replace(page, live=False)
+            page = replace(page, live=False, is_late=page.live)
         return self._pass_on(page, download.began)
 
     def _pass_on(self, page: Page, sent_at: float) -> Page:
-        self._call = replace(self._call, since=page.checkpoint)
+        self._call = replace(self._call, since=page.checkpoint, past="")
         if page.live:
             self.behind_since = math.inf
             self._line.downloads.pop((self._call.rule, Follow), None)

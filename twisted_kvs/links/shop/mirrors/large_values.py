@@ -1,37 +1,43 @@
 """
-Keeps a mirror from sending a whole large value for each change of one item.
+Takes a large value at a mirror's target from one state of the source to the next, in
+one step, and sends only what differs.
 
 Head office has the hash ``price:all`` with 3,000 fields, which a shop mirrors.  It runs
 ``HSET price:all f7 new``.  If the change feed carried the key's new value, as it does
-for small keys, all fields would cross a slow line again, and delay all other keys.
+for small keys, all fields would cross a slow line again, and delay all other keys.  So
+the feed has a patch: all items in one span, which is a range of the hashes of their
+names.  Here that is the stored page with ``f7``, at most 64 fields.
 
-So the mirror sends a patch: all items in one span, which is a range of the hashes of
-their names.  Here that is the stored page with ``f7``, at most 64 fields.
+Now head office runs ``RENAME next price:all``, with 25 new prices.  That gives the hash
+a new shape (``commands/patches.py``), and the feed has no patch.  The mirror compares
+digests, and needs several calls to fetch the spans that differ.  If it wrote each span
+by itself, a reader would see 15 of the 25 prices, and a cut would keep that mix.
 
-Patches alone are not enough.  ``RENAME next price:all`` writes all pages, so all fields
-would travel, even if only two differ.  The feed's patches are enough only while the
-collection keeps its shape, an id that changes when the collection is replaced
-(``commands/patches.py``).  So a large value arrives in one of three ways:
+So the mirror works on one value at a time, and shows nothing of it before the end:
 
-- Patches, if the mirror knows the shape.  Spans that wait for a patch are dirty.
-- A comparison of digests, if the target has the collection but the shape is unknown,
-  as after a restart or that ``RENAME``.  It marks the spans that differ as dirty.
-  They are patched in place, so readers may see a mix of the old and the new hash.
-- A copy, if the target lacks the value, most of the first compared ranges differ, or
-  it has no shape, as a list.  The copy is built under a hidden name, part by part, and
-  then renamed, so it appears at once.  Without room for it, a collection is patched.
+1. If the shape is unknown, it compares the value; the spans that differ are dirty.  It
+   copies the value under a hidden name instead if the target lacks it, if most of the
+   first ranges differ, or if it has no shape, as a list.
+2. It fetches the dirty spans, and keeps these patches with those of the feed.
+3. The source may have changed between these reads.  Unless it says that it has not, the
+   mirror opens its feed anew, and waits for a moment (``moments.py``).  The feed has
+   then reported each such change.
+4. It writes all patches in one step, or patches the hidden copy and renames it.
+
+If a value has no shape, or changes faster than that, the mirror copies it from a
+snapshot of the source (``ends/parts.py``).
 
 The mirror's record lists the value in ``Progress.large`` until it has arrived.
 ``Mirror`` calls ``take`` for each large value in the feed, and ``step`` between two
 pages of the feed.  This module does no I/O.
 
-Invariant: if the mirror knows the shape of a collection, the target has that collection
-as of the feed's checkpoint.  The exceptions are its dirty spans, the spans that a
-comparison has not reached, and the items that the target has refused.  Shapes and spans
-are only in memory.
+Invariant: if the mirror knows the shape of a collection and does not work on it, the
+target has one state of it.  That differs from the state at the feed's checkpoint only
+in the dirty spans, and in spans that the feed has yet to report if the value is
+``_ahead``.  Shapes, spans and patches are only in memory.
 
-The cases are ``test_each_kind_of_change``, ``test_a_hash_replaced_by_a_similar_one``
-and ``test_a_replaced_hash_appears_at_once`` in ``tests/links/test_patches.py``.  See
+The cases are ``test_each_kind_of_change`` in ``tests/links/test_patches.py``, and
+``test_a_renamed_price_list`` in ``tests/links/test_whole_states.py``.  See
 ``docs/reference/links.md#large-values``.
 """
 
@@ -39,8 +45,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from dataclasses import dataclass
-from typing import NamedTuple
+from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
@@ -48,13 +53,14 @@ from twisted_kvs.core.errors import BadRequest, CapReached, StorageFull, TooLarg
 from twisted_kvs.core.pages.paths import POSITIONS, Span, merged_spans, spans_from
 from twisted_kvs.links.calls.checks import CompareRanges, ListRanges
 from twisted_kvs.links.calls.mirrors import (
+    CHANGES_MAX,
     NEVER,
     NO_JSON,
     AskRoom,
     Change,
     FindMissing,
-    Part,
     Publish,
+    Reading,
     ReadItems,
     ReadKeys,
     ReadPart,
@@ -62,6 +68,7 @@ from twisted_kvs.links.calls.mirrors import (
 )
 from twisted_kvs.links.shop.transfer import Transfer, retry_after_s
 
+from .copies import Copy
 from .record import Found, MirrorRecord
 from .wanted_keys import Want, WantedKeys
 
@@ -72,7 +79,22 @@ or ``REPLACED_RETRY_S`` while the feed has yet to report that it was replaced.""
 SHAPES_MAX, DIRTY_MAX = 10_000, 20_000
 """How many shapes a mirror remembers, and how many dirty spans of one collection."""
 PATCH_SPANS_MAX = 200
-"""How many spans one call asks for.  A comparison pauses while more are dirty."""
+"""How many spans one call asks for."""
+PATCHES_MAX, PATCH_BYTES_MAX = CHANGES_MAX, 8 * 2**20
+"""The limits for the patches of one value, which travel in one call.  A value that
+needs more is copied."""
+WAITS_MAX, WAIT_FIRST_S = 6, 10.0
+"""How often the patches of a value wait for a moment of the feed before the value is
+copied from a snapshot.  The longest time for a wait doubles."""
+WAITING_MAX = 500
+"""Patches do not wait while more large values than this wait behind them: each page of
+the feed may add to these, and the record lists them all."""
+SETBACKS_MAX = 2
+"""A value that has been replaced or lost so often on its way is copied from a
+snapshot."""
+MISSES_MAX = 20
+"""How often a part of a snapshot is asked for again.  A proxy may pass each call to
+another node of head office, and only one has the snapshot."""
 FILL_RETRY_MAX_S = 300.0
 """The longest wait of a value that the target of a fill has refused."""
 _RANGE_BYTES = 20
@@ -81,50 +103,49 @@ _NO_ROOM = CapReached, StorageFull
 _REFUSALS = BadRequest, TooLarge, *_NO_ROOM
 
 
-class _Copy(NamedTuple):
-    """How far the copy of a large value has come."""
-
-    change: Change
-    began: float
-    cursor: str = "0"
-    offset: int = 0
-    size: int = 0
-    etags: frozenset[str] = frozenset()
-    """The ETags that the value had when its parts were read."""
-    shapes: frozenset[str] = frozenset()
-
-    def after(self, part: Part) -> _Copy:
-        return self._replace(
-            cursor=part.cursor,
-            offset=part.offset,
-            size=self.size + sum(len(change.write) for change in part.changes),
-            etags=self.etags | {part.etag},
-            shapes=self.shapes | {part.shape},
-        )
-
-    @property
-    def is_complete(self) -> bool:
-        return bool(self.etags) and self.cursor == "0"
-
-    @property
-    def is_mixed(self) -> bool:
-        """Whether the value has changed during the copy."""
-        return len(self.etags) > 1 or "" in self.etags
-
-    @property
-    def shape(self) -> str:
-        """The shape that the value has kept during the copy; else empty."""
-        return min(self.shapes) if len(self.shapes) == 1 else ""
-
-
 @dataclass
-class _Comparison:
-    """How far the comparison of a large value has come."""
+class _Work:
+    """The value that is on its way, and what the mirror has collected of it."""
 
-    change: Change
-    may_copy: bool
-    """Whether to copy the value instead, if most of its first ranges differ."""
-    after: str = ""
+    name: str
+    compared_upto: str | None = None
+    """The place that the comparison has reached; None if none is running."""
+    copy: Copy | None = None
+    unconfirmed_copy: Copy | None = None
+    """The copy with the part that is on its way to the target."""
+    is_outdated: bool = False
+    """Whether the feed has reported a change for which no patch can follow the copy."""
+    may_be_published: bool = False
+    """Whether a ``Publish`` has got no answer."""
+    misses: int = 0
+    patches: dict[tuple[Span, ...], Change] = field(default_factory=dict)
+    """The last patch for some spans; later ones override earlier ones."""
+    patch_bytes: int = 0
+    compared_bytes: int = 0
+    fetched_positions: int = 0
+    waits: int = 0
+    reads_at: float = -math.inf
+    """When the source is read again, even if no span is dirty."""
+    refusal: tuple[Want, str] | None = None
+    """Set if the value is patched because the target has no room for a copy."""
+
+    def add(self, patch: Change) -> None:
+        spans = tuple(patch.spans)
+        if earlier := self.patches.pop(spans, None):
+            self.patch_bytes -= len(earlier.items)
+        self.patches[spans] = patch
+        self.patch_bytes += len(patch.items)
+
+    @property
+    def is_too_long(self) -> bool:
+        return len(self.patches) > PATCHES_MAX or self.patch_bytes > PATCH_BYTES_MAX
+
+    @property
+    def is_fetching(self) -> bool:
+        """Whether the comparison and the copy have ended, and only patches remain."""
+        if self.copy:
+            return self.copy.is_complete and self.copy.is_mixed
+        return self.compared_upto is None
 
 
 class LargeValues:
@@ -140,47 +161,69 @@ class LargeValues:
         """Forget all shapes, spans and copies, as when the target may have changed."""
         self.suspects: set[str] = set()
         """The values that only wait for a check to compare them."""
-        self.stuck_reason = ""
-        """Why the target of a fill has refused a value."""
+        self.past = ""
+        """A checkpoint with all writes that reads of the values ``_ahead`` have seen.
+        A member of the source that lacks these must not serve a read or the feed."""
+        self._ahead: set[str] = set()
+        """The values of which a read may have seen more than the next page will."""
+        self._is_at_moment = False
         self._shapes: dict[str, str] = {}
         self._dirty: dict[str, list[Span]] = {}
-        self._comparison: _Comparison | None = None
-        self._copy: _Copy | None = None
-        self._unconfirmed_copy: _Copy | None = None
-        """The copy with the part that is on its way to the target."""
-        self._is_copy_outdated = False
-        """Whether the feed has reported the value since its copy began."""
+        self._work: _Work | None = None
+        self._incoming: list[Change] = []
+        """The feed's patches for the work, until the record has their checkpoint."""
         self._retry_at: dict[str, float] = {}
-        self._discarded_names: set[str] = set()
-        """The values whose last copy was given up, since they were replaced or their
-        parts were lost.  The next copy is published in any case, or a busy value would
-        never arrive."""
-        self._refused_copies: dict[str, tuple[Want, str]] = {}
-        """The collections that are patched, because there was no room for a copy."""
-        self._retry_bytes = Counter[str]()
-        """For each waiting collection: the bytes of its compared ranges and refused
-        patches, which another try would send again."""
+        self._setbacks = Counter[str]()
+        self._reasons: dict[str, str] = {}
+        """Why waiting values do not arrive."""
+
+    @property
+    def stuck_reason(self) -> str:
+        return next(iter(self._reasons.values()), "")
 
     def resume(self, found: Found) -> None:
         """After an error, keep only the state that agrees with the target's record."""
+        for change in self._incoming:
+            self._add_dirty(change.name, change.spans)
+        self._incoming = []
         if found is Found.OTHER_RECORD:
             self.clear()
-        elif self._unconfirmed_copy and found is not Found.UNCHANGED:
-            has_arrived = found is Found.LAST_WRITE
-            self._copy = self._unconfirmed_copy if has_arrived else None
-        self._unconfirmed_copy = None
+        elif (work := self._work) and work.unconfirmed_copy:
+            if found is Found.LAST_WRITE:
+                work.copy = work.unconfirmed_copy
+            elif found is not Found.UNCHANGED:
+                self._drop(work.name)
+            work.unconfirmed_copy = None
 
     def forget(self, name: str) -> None:
-        """Forget the shape and the spans of one value, and end its comparison."""
+        """Forget the shape, spans and patches of one value; only a copy goes on."""
         self._shapes.pop(name, None)
         self._dirty.pop(name, None)
-        self._refused_copies.pop(name, None)
-        self._retry_bytes.pop(name, None)
+        self._ahead.discard(name)
         self.suspects.discard(name)
-        if self._comparison and self._comparison.change.name == name:
-            self._comparison = None
-        if self._copy and self._copy.change.name == name:
-            self._is_copy_outdated = True
+        if (work := self._work) and work.name == name:
+            work.patches, work.patch_bytes, self._incoming = {}, 0, []
+            work.is_outdated = True
+            if work.is_fetching or not work.copy:
+                self._work = None
+                self._setbacks[name] += 1
+
+    def _drop(self, name: str) -> None:
+        """Forget a value, and end the work on it."""
+        self._work, self._incoming = None, []
+        self.forget(name)
+
+    # The feed.
+
+    @property
+    def needs_new_feed(self) -> bool:
+        """Whether patches wait for a page that is read after their own reads."""
+        work = self._work
+        return bool(work and self._is_waiting(work) and work.name in self._ahead)
+
+    def note_new_feed(self) -> None:
+        """Note that the feed was opened just now, with ``past``."""
+        self._ahead, self._is_at_moment = set(), False
 
     def take(self, change: Change, waiting: dict[str, Change]) -> bool:
         """
@@ -189,50 +232,67 @@ class LargeValues:
 
         :param waiting: ``Progress.large`` of the next record.
         """
-        name = change.name
+        name, work = change.name, self._work
         is_patch = bool(change.shape) and self._shapes.get(name) == change.shape
-        header = replace(change, spans=[], items=NO_JSON)
         self._wanted.note_change(name)
-        # Write the patch even while other spans are dirty: a busy collection may change
-        # faster than its spans can be fetched.
-        if is_patch and change.items and name not in self._refused_copies:
-            if name in waiting:
-                waiting[name] = header
+        if is_patch and change.items and work and work.name == name:
+            self._incoming.append(change)
+        elif is_patch and change.items and not (name in waiting or name in self._ahead):
             return True
-        self.suspects.discard(name)
-        dirty = merged_spans([*self._dirty.get(name, ()), *change.spans])
-        if is_patch and len(dirty) <= DIRTY_MAX:
-            self._dirty[name] = dirty
+        elif is_patch:
+            self.suspects.discard(name)
+            self._add_dirty(name, change.spans)
         else:
             self.forget(name)
         if is_patch or name in waiting or name not in self._wanted.blocked:
-            waiting[name] = header
+            waiting[name] = replace(change, spans=[], items=NO_JSON)
         return False
 
-    def note_refusals(self, updated: Updated) -> None:
-        """Add the keys that the target has left out of an update to the wanted keys."""
+    def note_checkpoint(self, *, is_moment: bool) -> None:
+        """Note that the record has got past all changes that ``take`` has had."""
+        incoming, self._incoming, self._is_at_moment = self._incoming, [], is_moment
+        for patch in incoming:
+            if (work := self._work) and not (work.copy and work.copy.is_of_snapshot):
+                work.add(patch)
+            else:
+                self._add_dirty(patch.name, patch.spans)
+        if is_moment and not self._ahead:
+            self.past = ""
+
+    def _add_dirty(self, name: str, spans: list[Span]) -> None:
+        if name in self._shapes:
+            self._dirty[name] = merged_spans([*self._dirty.get(name, ()), *spans])
+            if len(self._dirty[name]) > DIRTY_MAX:
+                self._dirty[name] = [(0, POSITIONS)]
+
+    def note_refusals(self, updated: Updated, spent_bytes: int = 0) -> None:
+        """
+        Add the keys that the target has left out of an update to the wanted keys.
+
+        :param spent_bytes: what another try would send again.
+        """
         for name, need in updated.refused.items():
             want = Want(need, need)
-            if name in self._shapes:  # Another try compares and patches all of it.
-                need = max(need, self._retry_bytes[name])
-                want = self._want(need, need)
+            if name in self._shapes:
+                want = self._want(need, max(spent_bytes, need * (need < NEVER)))
+                self.forget(name)
             self._wanted.refuse(name, want, updated.reason)
         for name in updated.unpatched:
-            if refusal := self._refused_copies.get(name):
-                self._wanted.refuse(name, *refusal)
-            else:
-                self._wanted.add(name, Want())
+            self._wanted.add(name, Want())
             self.forget(name)
 
     def _want(self, need: int, size: int) -> Want:
         """:param size: how many bytes of the refused value were sent in vain."""
         return Want(need, size, not_before=self._transfer.world.now() + REFUSED_RETRY_S)
 
+    # The work.
+
     @property
     def next_at(self) -> float:
         """When ``step`` next has work to do."""
-        if self._copy or self._comparison:
-            return -math.inf
+        if work := self._work:
+            is_idle = self._is_waiting(work) and not self._is_whole(work)
+            return work.reads_at if is_idle else -math.inf
         waiting = self._record.progress.large
         return min(
             (self._retry_at.get(n, -math.inf) for n in waiting), default=math.inf
@@ -240,33 +300,31 @@ class LargeValues:
 
     async def step(self) -> None:
         """Move one part of one large value."""
-        if change := self._next_value():
-            await self._move(change)
-        self.suspects.intersection_update(self._record.progress.large)
-
-    async def _move(self, change: Change) -> None:
-        name = change.name
-        if not (self._copy or self._comparison or name in self._shapes):
+        self._forget_ended()
+        if not self._work and (change := self._next_value()):
             await self._begin(change)
-        if self._comparison and len(self._dirty.get(name, ())) < PATCH_SPANS_MAX:
-            await self._compare(self._comparison)
-        if self._copy:
-            await self._continue_copy(self._copy)
-        elif name in self._shapes and (self._dirty.get(name) or not self._comparison):
-            await self._patch(self._record.progress.large[name])
+        if (work := self._work) and work.is_too_long:
+            await self._copy_instead(work, is_busy=work.copy is not None)
+        if (work := self._work) and work.compared_upto is not None:
+            await self._compare(work, work.compared_upto)
+        if (work := self._work) and work.copy and not work.is_fetching:
+            await self._continue_copy(work, work.copy)
+        elif work and work.is_fetching:
+            await self._patch(work)
+        self._forget_ended()
+
+    def _forget_ended(self) -> None:
+        waiting = self._record.progress.large
+        if self._work and self._work.name not in waiting:
+            self._drop(self._work.name)
+        self.suspects.intersection_update(waiting)
+        for by_name in self._setbacks, self._reasons:
+            for name in by_name.keys() - waiting.keys():
+                del by_name[name]
 
     def _next_value(self) -> Change | None:
         waiting, now = self._record.progress.large, self._transfer.world.now()
         self._retry_at = {name: at for name, at in self._retry_at.items() if at > now}
-        self._discarded_names.intersection_update(waiting)
-        if not waiting:
-            self.stuck_reason = ""
-        if self._copy and self._copy.change.name not in waiting:
-            self._copy = None
-        if self._comparison and self._comparison.change.name not in waiting:
-            self.forget(self._comparison.change.name)
-        if current := self._copy or self._comparison:
-            return waiting[current.change.name]
         return next((c for n, c in waiting.items() if n not in self._retry_at), None)
 
     def _waiting_after(self, name: str, *, has_arrived: bool) -> dict[str, Change]:
@@ -275,201 +333,324 @@ class LargeValues:
         change = waiting.pop(name)
         return waiting if has_arrived else waiting | {name: change}
 
+    async def _save(
+        self, name: str, whole: list[Change], *, has_arrived: bool = True
+    ) -> None:
+        """Write the record after the work on a value, with the value if it is short."""
+        waiting = self._waiting_after(name, has_arrived=has_arrived)
+        await self._record.apply(whole, replace(self._record.progress, large=waiting))
+        self._work = None
+        self._reasons.pop(name, None)
+
     async def _begin(self, change: Change) -> None:
         transfer, name = self._transfer, change.name
-        if not self._record.fills and (change.shape or name in self.suspects):
+        if name in self._shapes:
+            self._work = _Work(name)
+            return
+        is_busy = self._setbacks[name] >= SETBACKS_MAX
+        if (change.shape or name in self.suspects) and not (
+            is_busy or self._record.fills
+        ):
             call = FindMissing(transfer.rule, "", [name])
             if not (await transfer.target.ask(call)).names:
-                self._begin_comparison(change, may_copy=True)
+                self._begin_anew(_Work(name, compared_upto=""))
                 return
         if name in self.suspects:
             await self._count_repair(name)
-        self._begin_copy(change)
+        self._begin_copy(name, is_busy=is_busy)
 
-    # Comparisons and patches.
-
-    def _learn_shape(self, name: str, shape: str) -> None:
+    def _begin_anew(self, work: _Work) -> None:
+        """Begin a comparison or a copy; from now on the feed's spans count."""
+        shape = self._record.progress.large[work.name].shape
+        self._work = work
+        self._dirty.pop(work.name, None)
         if shape and not self._record.fills:
-            if len(self._shapes) >= SHAPES_MAX:
+            if len(self._shapes) >= SHAPES_MAX and work.name not in self._shapes:
                 self.forget(next(iter(self._shapes)))
-            self._shapes[name] = shape
+            self._shapes[work.name] = shape
 
-    def _begin_comparison(self, change: Change, *, may_copy: bool) -> None:
-        # From now on the feed's spans become dirty, so a busy collection catches up.
-        self._learn_shape(change.name, change.shape)
-        self._comparison = _Comparison(change, may_copy)
+    def _past_for(self, name: str) -> str:
+        """Return ``past`` for a read; empty if no patches follow the value."""
+        return (self.past or self._transfer.checkpoint) * (name in self._shapes)
 
-    async def _compare(self, comparison: _Comparison) -> None:
-        transfer, change, after = self._transfer, comparison.change, comparison.after
-        listing = ListRanges(transfer.rule, after, change, self._record.progress.since)
+    def _note_reading(self, name: str, reading: Reading | None) -> None:
+        if reading and reading.is_current:
+            self._ahead.discard(name)
+        elif name in self._shapes:
+            self._ahead.add(name)
+            self.past = reading.checkpoint if reading else self._past_for(name)
+
+    # Comparisons.
+
+    async def _compare(self, work: _Work, after: str) -> None:
+        transfer, name = self._transfer, work.name
+        change, past = self._record.progress.large[name], self._past_for(name)
+        listing = ListRanges(transfer.rule, after, change, transfer.checkpoint, past)
         found = await transfer.source.ask(listing)
         if found.shape != change.shape:
-            self._wait_for_feed(change.name)
+            self._wait_for_feed(name)
             return
+        self._note_reading(name, found.reading)
         call = CompareRanges(transfer.rule, after, found.ranges, change)
         differing = await transfer.target.ask(call)
-        self._retry_bytes[change.name] += _RANGE_BYTES * len(found.ranges)
-        if differing and change.name in self.suspects:
-            await self._count_repair(change.name)
+        work.compared_bytes += _RANGE_BYTES * len(found.ranges)
+        if differing and name in self.suspects:
+            await self._count_repair(name)
         is_replaced = not after and 2 * len(differing) > len(found.ranges)
-        if differing and (not change.shape or (is_replaced and comparison.may_copy)):
-            self.forget(change.name)
-            self._begin_copy(self._record.progress.large[change.name])
+        if differing and (not change.shape or (is_replaced and not work.refusal)):
+            self._begin_copy(name, is_busy=False)
             return
         ends = [int(one.last) + 1 if one.last else POSITIONS for one in found.ranges]
         starts = [int(after) + 1 if after else 0, *ends]
-        if differing:
-            spans = [(starts[index], ends[index]) for index in differing]
-            self._dirty[change.name] = merged_spans(
-                [*self._dirty.get(change.name, ()), *spans]
-            )
+        self._add_dirty(name, [(starts[index], ends[index]) for index in differing])
         if last := found.ranges[-1].last:
-            comparison.after = last
-            return
-        self._comparison = None
-        if not change.shape:
-            self.forget(change.name)
-            waiting = self._waiting_after(change.name, has_arrived=True)
-            await self._record.apply([], replace(self._record.progress, large=waiting))
+            work.compared_upto = last
+        elif change.shape:
+            work.compared_upto = None
+        else:
+            await self._save(name, [])
 
     def suspect(self, names: set[str]) -> None:
         """Mark large values that a check must still compare item by item."""
         self.suspects |= names
 
+    async def _is_changing(self, name: str) -> bool:
+        call = ReadKeys(self._transfer.rule, self._transfer.checkpoint, [name])
+        return bool((await self._transfer.source.ask(call)).changing)
+
     async def _count_repair(self, name: str) -> None:
-        transfer = self._transfer
-        call = ReadKeys(transfer.rule, transfer.checkpoint, [name])
-        if not (await transfer.source.ask(call)).changing:
-            transfer.count_repair()
+        if not await self._is_changing(name):
+            self._transfer.count_repair()
         self.suspects.discard(name)
 
     def _wait_for_feed(self, name: str) -> None:
         self.forget(name)
         self._retry_at[name] = self._transfer.world.now() + REPLACED_RETRY_S
 
-    async def _patch(self, change: Change) -> None:
-        transfer, name, progress = self._transfer, change.name, self._record.progress
+    # Patches.
+
+    def _is_waiting(self, work: _Work) -> bool:
+        """Whether all spans of a value have been read, as far as the feed has come."""
+        return work.is_fetching and work.waits > 0 and not self._dirty.get(work.name)
+
+    def _is_whole(self, work: _Work) -> bool:
+        """Whether the patches give the value as it was at the feed's last moment."""
+        is_behind = work.name in self._ahead or not self._is_at_moment
+        return self._is_waiting(work) and not is_behind
+
+    async def _patch(self, work: _Work) -> None:
+        """Fetch some dirty spans, and write all patches if they give one state."""
+        now, waiting = self._transfer.world.now(), self._record.progress.large
+        is_due = now >= work.reads_at or not self._is_waiting(work)
+        if self._is_whole(work) or (is_due and await self._fetch(work)):
+            await self._write_patches(work)
+        elif self._work is work and (
+            work.waits > WAITS_MAX
+            or work.fetched_positions > 2 * POSITIONS
+            or (work.waits and len(waiting) > WAITING_MAX)
+        ):
+            await self._copy_instead(work, is_busy=True)
+
+    async def _fetch(self, work: _Work) -> bool:
+        """Fetch some spans; return whether the patches now give the present value."""
+        transfer, name = self._transfer, work.name
         dirty = self._dirty.get(name, [])
-        asked = replace(change, spans=dirty[:PATCH_SPANS_MAX])
         call = ReadItems(
-            transfer.rule, progress.since, asked, transfer.terms.batch_bytes
+            transfer.rule,
+            transfer.checkpoint,
+            replace(self._record.progress.large[name], spans=dirty[:PATCH_SPANS_MAX]),
+            transfer.terms.batch_bytes,
+            self._past_for(name),
         )
-        if (patch := await transfer.source.ask(call)) is None:
+        if (found := await transfer.source.ask(call)) is None:
             self._wait_for_feed(name)
-            return
-        dirty = spans_from(dirty, patch.spans[-1][1]) if patch.spans else dirty
-        has_arrived = not (dirty or self._comparison)
-        waiting = self._waiting_after(name, has_arrived=has_arrived)
-        updated = await self._record.update([patch], replace(progress, large=waiting))
-        self._dirty[name] = dirty
-        self._retry_bytes[name] += len(patch.items) * (name in updated.refused)
-        self.note_refusals(updated)
-        if has_arrived:
-            self._dirty.pop(name, None)
-            self._retry_bytes.pop(name, None)
-            self._refused_copies.pop(name, None)
-        elif name in updated.unpatched:
-            waiting = self._waiting_after(name, has_arrived=True)
-            await self._record.apply([], replace(progress, large=waiting))
+            return False
+        self._note_reading(name, found.reading)
+        work.add(Change(name, found.write, True, found.shape, found.spans, found.items))
+        work.fetched_positions += sum(end - first for first, end in found.spans)
+        if found.spans:
+            self._dirty[name] = spans_from(dirty, found.spans[-1][1])
+        if self._dirty.get(name) or work.is_too_long:
+            return False
+        if found.reading is None and not await self._is_changing(name):
+            self._ahead.discard(name)  # The last release does not say so by itself.
+        work.reads_at = transfer.world.now() + WAIT_FIRST_S * 2**work.waits
+        work.waits += 1
+        return name not in self._ahead
+
+    async def _write_patches(self, work: _Work) -> None:
+        record, name = self._record, work.name
+        header = record.progress.large[name].write
+        patches = [replace(one, write=header) for one in work.patches.values()]
+        if work.copy:
+            try:
+                if await self._publish(work, patches):
+                    patches = []
+            except _REFUSALS as error:
+                await self._give_up_copy(work, work.copy, error)
+                return
+            work.copy = None
+        waiting = self._waiting_after(name, has_arrived=True)
+        updated = await record.update(patches, replace(record.progress, large=waiting))
+        self._work = None
+        self._dirty.pop(name, None)
+        self.note_refusals(updated, work.compared_bytes + work.patch_bytes)
+
+    async def _copy_instead(self, work: _Work, *, is_busy: bool) -> None:
+        if work.refusal:
+            await self._refuse(work.name, *work.refusal)
+        elif work.copy and work.copy.snapshot:
+            self._wait_for_calm(work.copy)
+        else:
+            self._begin_copy(work.name, is_busy=is_busy)
 
     # Copies.
 
-    def _begin_copy(self, change: Change) -> None:
-        self._copy = _Copy(change, self._transfer.world.now())
-        self._is_copy_outdated = False
+    def _begin_copy(self, name: str, *, is_busy: bool) -> None:
+        world, change = self._transfer.world, self._record.progress.large[name]
+        copy = Copy(change, world.now(), world.new_id() if is_busy else "")
+        self._begin_anew(_Work(name, copy=copy))
 
-    async def _continue_copy(self, copy: _Copy) -> None:
-        """Copy one part of a large value, and publish the value after the last."""
-        transfer, record = self._transfer, self._record
-        if copy.is_complete:  # An error has come after the last part.
-            try:
-                await self._publish(copy)
-            except _REFUSALS:  # The value may have been published already.
-                self._copy = None
-            return
-        since = record.progress.since
-        call = ReadPart(transfer.rule, since, copy.change, copy.cursor, copy.offset)
-        if (part := await transfer.source.ask(call)) is None:
-            await self._end_copy(copy._replace(shapes=frozenset()), [])  # It is gone.
-            return
-        if record.fills:  # No patches will follow a mixed copy.
-            part = replace(part, shape="")
-        is_whole = not copy.offset and part.cursor == "0" and len(part.changes) == 1
-        copy = copy.after(part)
-        try:
-            if is_whole:
-                await self._end_copy(copy, part.changes)
+    async def _continue_copy(self, work: _Work, copy: Copy) -> None:
+        """Copy one part of a large value, and publish it if no patch is needed."""
+        changes = None
+        if not copy.is_complete:  # Otherwise an error has come after the last part.
+            if (found := await self._read_part(work, copy)) is None:
                 return
-            self._unconfirmed_copy = copy
-            await record.apply(part.changes, record.progress, is_part=True)
-            self._copy, self._unconfirmed_copy = copy, None
-            if copy.is_complete:
-                await self._publish(copy)
+            is_first, (copy, changes) = not copy.offset, found
+        try:
+            if changes is not None:
+                if (
+                    is_first
+                    and copy.is_complete
+                    and len(changes) == 1
+                    and not copy.is_mixed
+                ):
+                    await self._end_copy(work, copy, changes)
+                    return
+                work.unconfirmed_copy = copy
+                await self._record.apply(changes, self._record.progress, is_part=True)
+                work.copy, work.unconfirmed_copy = copy, None
+            if copy.is_complete and not copy.is_mixed:
+                if copy.offset:
+                    await self._publish(work, [])
+                await self._end_copy(work, copy, [])
         except _REFUSALS as error:
-            await self._give_up_copy(copy, error)
+            await self._give_up_copy(work, copy, error)
 
-    async def _publish(self, copy: _Copy) -> None:
-        transfer, record, name = self._transfer, self._record, copy.change.name
-        if copy.is_mixed and not copy.shape and name not in self._discarded_names:
-            self._discarded_names.add(name)
-            self._pause_after(copy)
-            return
-        if copy.offset:
-            call = Publish(transfer.rule, record.stored.etag, name, record.fills)
-            await transfer.target.ask(call)
-        await self._end_copy(copy, [])
+    async def _read_part(
+        self, work: _Work, copy: Copy
+    ) -> tuple[Copy, list[Change]] | None:
+        """Return the next part with the copy after it; None if it must not be added."""
+        transfer, name = self._transfer, work.name
+        place = transfer.checkpoint, copy.change, copy.cursor, copy.offset
+        call = ReadPart(transfer.rule, *place, copy.snapshot, self._past_for(name))
+        part = await transfer.source.ask(call)
+        if copy.is_of_snapshot and not (part and part.etag in copy.etags):
+            work.misses += 1
+            if work.misses > MISSES_MAX:
+                self._wait_for_calm(copy)
+            return None
+        if part is None:  # The feed will report what has become of it.
+            await self._end_copy(work, copy._replace(shapes=frozenset()), [])
+            return None
+        if not copy.etags and part.cursor == "0":  # One step has read all of it.
+            part = replace(part, etag=part.etag or "whole")
+        copy, work.misses = copy.after(part), 0
+        reading = part.reading
+        if reading and copy.is_of_snapshot:
+            reading = replace(reading, is_current=False)
+        elif reading and reading.is_current and not copy.is_mixed:
+            self._dirty.pop(name, None)  # All parts were read after these changes.
+            work.patches, work.patch_bytes = {}, 0
+        self._note_reading(name, reading)
+        if not copy.is_mixed or copy.shape == self._shapes.get(name):
+            return copy, part.changes
+        if copy.snapshot:
+            self._wait_for_calm(copy)
+        else:
+            self._setbacks[name] = SETBACKS_MAX
+            self._drop(name)
+        return None
 
-    async def _end_copy(self, copy: _Copy, whole: list[Change]) -> None:
+    async def _publish(self, work: _Work, patches: list[Change]) -> bool:
+        """Give the copy its name; return whether the target has patched it first."""
+        transfer, record = self._transfer, self._record
+        if work.may_be_published and patches:
+            # Keep the earlier call from writing its older patches over these.
+            await record.apply([], record.progress)
+        work.may_be_published = True
+        call = Publish(
+            transfer.rule, record.stored.etag, work.name, record.fills, patches
+        )
+        return bool(await transfer.target.ask(call))
+
+    async def _end_copy(self, work: _Work, copy: Copy, whole: list[Change]) -> None:
         """:param whole: the value, if it has only one part."""
-        record, name = self._record, copy.change.name
-        has_arrived = not (self._is_copy_outdated or (copy.is_mixed and copy.shape))
-        waiting = self._waiting_after(name, has_arrived=has_arrived)
-        await record.apply(whole, replace(record.progress, large=waiting))
-        self._discarded_names.discard(name)
-        self.stuck_reason = ""
-        if not copy.shape:
+        name = work.name
+        if copy.shape != self._shapes.get(name):
+            has_arrived = not (work.is_outdated or work.patches or name in self._dirty)
+            await self._save(name, whole, has_arrived=has_arrived)
+            self.forget(name)
             self._pause_after(copy)
             return
-        self._copy = None
-        if has_arrived:
-            self._learn_shape(name, copy.shape)
-        elif waiting[name].shape == copy.shape:
-            self._begin_comparison(waiting[name], may_copy=False)
+        for spans in work.patches:
+            self._add_dirty(name, [*spans])
+        await self._save(name, whole, has_arrived=name not in self._dirty)
 
-    def _pause_after(self, copy: _Copy) -> None:
-        now, self._copy = self._transfer.world.now(), None
-        self._retry_at[copy.change.name] = now + RECOPY_DELAY_FACTOR * (
-            now - copy.began
+    def _pause_after(self, copy: Copy) -> None:
+        now = self._transfer.world.now()
+        pause_s = RECOPY_DELAY_FACTOR * (now - copy.began)
+        self._retry_at[copy.change.name] = now + pause_s
+
+    def _wait_for_calm(self, copy: Copy) -> None:
+        """Give up a copy for which the source has kept no snapshot."""
+        transfer, name = self._transfer, copy.change.name
+        self._drop(name)
+        self._pause_after(copy)
+        self._retry_at[name] += REPLACED_RETRY_S
+        self._reasons[name] = (
+            f"{transfer.rule.name}{name:.200} keeps its old value: it changes during "
+            f"each copy, and {transfer.source_role} has kept no snapshot of it; update "
+            "its nodes, give them more memory, or split the value"
         )
 
-    async def _give_up_copy(self, copy: _Copy, error: Exception) -> None:
-        transfer, record, name = self._transfer, self._record, copy.change.name
-        self._copy = self._unconfirmed_copy = None
+    async def _give_up_copy(self, work: _Work, copy: Copy, error: Exception) -> None:
+        transfer, record, name = self._transfer, self._record, work.name
+        has_changed = bool(work.is_outdated or work.patches or name in self._dirty)
+        self._drop(name)
         # Delete the parts, so that they do not keep the target at its cap.
         await record.apply([Change(name)], record.progress, is_part=True)
-        if isinstance(error, BadRequest) and name not in self._discarded_names:
-            # The parts may be gone: they expire with the TTL that the value had first.
-            self._discarded_names.add(name)
+        if isinstance(error, BadRequest) and self._setbacks[name] < SETBACKS_MAX:
+            # The parts may be gone: they have expired, or were published already.
+            self._setbacks[name] += 1
             self._pause_after(copy)
             return
-        change, need = record.progress.large[name], NEVER
+        need = NEVER
         if isinstance(error, _NO_ROOM) and not record.fills:
             # The size of the value is unknown.  Demand a quarter more room than there
             # is, so that all tries together cost only a few times as much as the last.
             room = (await transfer.target.ask(AskRoom(transfer.rule))).bytes
             need = min(room + room // 4 + 1, NEVER - 1)
-        want = self._want(need, copy.size)._replace(has_changed=self._is_copy_outdated)
+        want = self._want(need, copy.size)._replace(has_changed=has_changed)
         reason = f"{transfer.rule.name}{name:.200}: {error}"
         if record.fills:
             wait_s = min(retry_after_s(copy.size), FILL_RETRY_MAX_S)
             resend_at = transfer.world.now() + wait_s
             self._retry_at[name] = max(want.not_before, resend_at)
-            self.stuck_reason = reason
-        elif need < NEVER and change.shape:
-            # Patches need no second copy, and those that remove items need no room.
-            self._begin_comparison(change, may_copy=False)
-            self._refused_copies[name] = want, reason
+            self._reasons[name] = reason
+        elif need < NEVER and await self._may_patch(name):
+            # Patches need no second copy, only room for what they add.
+            self._begin_anew(_Work(name, compared_upto="", refusal=(want, reason)))
         else:
-            self._wanted.refuse(name, want, reason)
-            waiting = self._waiting_after(name, has_arrived=True)
-            await record.apply([], replace(record.progress, large=waiting))
+            await self._refuse(name, want, reason)
+
+    async def _may_patch(self, name: str) -> bool:
+        call = FindMissing(self._transfer.rule, "", [name])
+        has_shape = bool(self._record.progress.large[name].shape)
+        return has_shape and not (await self._transfer.target.ask(call)).names
+
+    async def _refuse(self, name: str, want: Want, reason: str) -> None:
+        self._drop(name)
+        self._wanted.refuse(name, want, reason)
+        await self._save(name, [])

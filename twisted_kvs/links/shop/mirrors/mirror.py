@@ -24,9 +24,9 @@ checkpoint, or an operator has chosen to go on.  So a head office that is replac
 empty one deletes no price: ``run`` raises ``WritesMissing``, and the rule holds.
 
 ``Link`` (``link.py``) makes a ``Mirror`` for each ``--pull`` and ``--push``, and calls
-``run`` again after each error.  Between two pages of the feed, a mirror does a little
-of its other work: ``large_values.py``, ``wanted_keys.py`` and ``mirrors/checks.py``.
-This module does no I/O.
+``run`` again after each error.  Between two pages of the feed (``moments.py``), a
+mirror does a little of its other work: ``large_values.py``, ``wanted_keys.py`` and
+``mirrors/checks.py``.  This module does no I/O.
 
 The cases are ``test_never_empty`` and ``test_a_source_replaced_during_a_sweep`` in
 ``tests/links/test_mirrors.py``.  See ``docs/reference/links.md#mirrors``.
@@ -38,11 +38,11 @@ import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import closing
 from dataclasses import dataclass, field
+from functools import partial
 
 from msgspec.structs import replace
 
-from twisted_kvs.core.errors import ConditionFailed, WritesMissing
-from twisted_kvs.links.calls.ends import Feed
+from twisted_kvs.core.errors import ConditionFailed, NotServing, WritesMissing
 from twisted_kvs.links.calls.mirrors import (
     Change,
     FindMissing,
@@ -56,15 +56,13 @@ from twisted_kvs.links.shop.transfer import FRESH_S, Transfer
 
 from .checks import Check
 from .large_values import LargeValues
+from .moments import Moments, size_of
 from .record import Found, MirrorRecord
 from .wanted_keys import WantedKeys
 
 KEYS_MAX, BYTES_MAX, PAGES_MAX, GATHER_S = 499, 2**20, 16, 2.0
 """Changes are applied together when the feed has caught up, or at one of these limits.
 ``KEYS_MAX`` leaves room for the record in one batch of writes."""
-TOGETHER_BYTES = 256 * 1024
-"""Unless it is catching up, a mirror keeps so many bytes together even on a slow line,
-so that the keys of one write appear at once."""
 LARGE_MAX = 100
 """The feed pauses while more large values than this wait; this bounds the record."""
 SEEN_MAX = 100_000
@@ -93,6 +91,8 @@ class _Batch:
     """By name: the last state of a key, or the patches of a collection."""
     size: int = 0
     has_reset: bool = False
+    has_moment: bool = False
+    ends_at_moment: bool = False
 
 
 @dataclass(eq=False)
@@ -109,6 +109,7 @@ class Mirror(Transfer):
         self._record = MirrorRecord(self, fills=self.fills)
         self._wanted = WantedKeys(self)
         self._large = LargeValues(self, self._record, self._wanted)
+        self._moments = Moments(self.world.now)
         self._is_live = False
         self._polled_at = self._current_at = -math.inf
         """When the feed was last read, and the time up to which the pages read so far
@@ -135,16 +136,34 @@ class Mirror(Transfer):
     async def run(self, choices: Mapping[str, Choice]) -> None:
         record = self._record
         await self._resume(choices)
-        since = self.checkpoint = record.progress.since
+        self.checkpoint = record.progress.since
         try:
-            with closing(
-                await self._follow(since, with_patches=not self.fills)
-            ) as feed:
-                while not (self.fills and self.busy_since is None):
-                    await self._step(feed)
-                    self._update_status()
+            while not self._has_filled:
+                await self._follow_feed()
+        except WritesMissing as error:
+            if not (self._large.past or self._moments.has_pages):
+                raise
+            # The source may lack only writes that the target has not got.
+            self._large.clear()
+            self._moments.clear()
+            raise NotServing(str(error)) from None
         finally:
             self._note_hold_id()
+
+    @property
+    def _has_filled(self) -> bool:
+        return self.fills and self.busy_since is None
+
+    async def _follow_feed(self) -> None:
+        """Do all work of the mirror, until a large value needs a new feed."""
+        large = self._large
+        follow = partial(self._follow, with_patches=not self.fills, past=large.past)
+        await self._moments.open(self.checkpoint, follow)
+        large.note_new_feed()
+        with closing(self._moments) as feed:
+            while not (self._has_filled or large.needs_new_feed):
+                await self._step(feed)
+                self._update_status()
 
     def _start_over(self) -> None:
         self._must_copy_all |= bool(self._wanted.lacking)
@@ -158,6 +177,7 @@ class Mirror(Transfer):
         self._large.resume(found)
         has_skipped = any(one.has_skipped for one in record.stored.records)
         if found is Found.OTHER_RECORD or (found is Found.LAST_WRITE and has_skipped):
+            self._large.clear()  # A later patch must not follow one that was refused.
             self._doubt_target()
         if not self.fills:
             record.progress = await self._starting_record(choices)
@@ -227,7 +247,7 @@ class Mirror(Transfer):
             examples=examples[:EXAMPLES_MAX],
         )
 
-    async def _step(self, feed: Feed) -> None:
+    async def _step(self, feed: Moments) -> None:
         """Apply new changes, and do a little of each other work."""
         record, now = self._record, self.world.now()
         idle_at = record.confirmed_at + IDLE_S[self.rule.kind]
@@ -276,7 +296,7 @@ class Mirror(Transfer):
 
     # The feed.
 
-    async def _next_page(self, feed: Feed, wait_s: float) -> Page | None:
+    async def _next_page(self, feed: Moments, wait_s: float) -> Page | None:
         # A page that is waiting already has been read after the last poll, which may
         # have been before a long upload.
         if page := await feed.next(0):
@@ -288,9 +308,10 @@ class Mirror(Transfer):
             page = await feed.next(wait_s) if wait_s > 0 else None
             self._current_at = self.world.now()
         self._polled_at = self.world.now()
+        self._is_live &= not feed.has_pages
         return page
 
-    async def _receive(self, first: Page, feed: Feed) -> None:
+    async def _receive(self, first: Page, feed: Moments) -> None:
         """
         Collect changes until the feed has caught up or a limit is reached, and apply
         them.  An earlier checkpoint may lie inside a batch of writes.
@@ -298,7 +319,6 @@ class Mirror(Transfer):
         record, until = self._record, self.world.now() + GATHER_S
         batch = _Batch(record.progress, dict(record.progress.large))
         bytes_max = self.terms.batch_bytes if self.rule.starts_at_shop else BYTES_MAX
-        bytes_max = max(bytes_max, TOGETHER_BYTES) if self._is_live else bytes_max
         page: Page | None = first
         for pages_left in reversed(range(PAGES_MAX)):
             if page is None:
@@ -313,7 +333,9 @@ class Mirror(Transfer):
         is_due = self.world.now() - record.written_at >= IDLE_S[self.rule.kind]
         if batch.size or batch.has_reset or is_due or not record.stored.records:
             changes = [change for some in batch.changes.values() for change in some]
-            await self._update(changes, replace(batch.progress, large=batch.large))
+            progress = replace(batch.progress, large=batch.large)
+            await self._update(changes, progress, is_atomic=batch.has_moment)
+        self._large.note_checkpoint(is_moment=batch.ends_at_moment)
         self.checkpoint = batch.progress.since
         self._count_waiting()  # A part of a large value may take minutes.
         if batch.has_reset:  # The full copy makes the ends equal, as a check would.
@@ -332,11 +354,12 @@ class Mirror(Transfer):
             if is_sweeping and len(self._seen_at_source) < SEEN_MAX:
                 self._seen_at_source.add(change.name)
         batch.progress = replace(batch.progress, since=page.checkpoint)
-        self._is_live = page.live
+        batch.has_moment |= page.is_moment
+        self._is_live, batch.ends_at_moment = page.live, page.is_moment
 
     def _add_change(self, batch: _Batch, change: Change) -> None:
         name = change.name
-        batch.size += 1 + len(name) + len(change.write) + len(change.items)
+        batch.size += size_of(change)
         if not change.is_large:
             self._large.forget(name)
             self._wanted.discard(name)
@@ -345,10 +368,14 @@ class Mirror(Transfer):
         elif self._large.take(change, batch.large):
             batch.changes.setdefault(name, []).append(change)
 
-    async def _update(self, changes: list[Change], progress: Progress) -> None:
+    async def _update(
+        self, changes: list[Change], progress: Progress, *, is_atomic: bool = False
+    ) -> None:
         if changes:
             self._note_work()
-        self._large.note_refusals(await self._record.update(changes, progress))
+        is_atomic &= len(changes) > 1
+        updated = await self._record.update(changes, progress, is_atomic=is_atomic)
+        self._large.note_refusals(updated)
 
     async def _delete_obsolete_keys(self, cursor: str) -> None:
         progress = self._record.progress

@@ -104,13 +104,15 @@ class MirrorRecord:
         call = Apply(rule, self.stored, progress, changes, is_part, self.fills)
         self._note_write(await self._transfer.target.ask(call), progress)
 
-    async def update(self, changes: list[Change], progress: Progress) -> Updated:
+    async def update(
+        self, changes: list[Change], progress: Progress, *, is_atomic: bool = False
+    ) -> Updated:
         """Write the changes that the target takes; a fill writes all or none."""
         if self.fills:
             await self.apply(changes, progress)
             return Updated(self.stored)
         rule, progress = self._transfer.rule, self._with_new_id(progress)
-        call = Update(rule, self.stored, progress, changes)
+        call = Update(rule, self.stored, progress, changes, is_atomic)
         updated = await update_what_fits(self._transfer.target, call)
         self._note_write(updated.stored, progress)
         return updated
