@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import cached_property
+from typing import TypeAlias
 
 import msgspec
 
@@ -40,7 +41,10 @@ SHOPS = f"{RECORDS}shop:"
 prefix alone is the key of the rules that this cluster has learned as a shop."""
 SHOPS_VERSION = f"{RECORDS}version"
 """A key that is written together with any shop's rules, so that replicas notice a
-change."""
+change.  Its value is a ``Recent``."""
+Recent: TypeAlias = list[tuple[str, str]]
+"""The last writes that have changed one shop and ended no rule, without a gap.  Each
+has the ETag of ``SHOPS_VERSION`` before it, and its shop."""
 _RECORDS = RECORDS.encode()
 _PULLED = (
     "is pulled from head office, so change it there; to restore a backup, start the "
@@ -60,6 +64,19 @@ class StoredRules(LinkRules, frozen=True):
 
 
 _decode = msgspec.json.Decoder(StoredRules).decode
+
+
+def recent_of(version: bytes | None) -> Recent:
+    """Return the writes in a value of ``SHOPS_VERSION``; most writers name none."""
+    with suppress(msgspec.DecodeError):
+        return msgspec.json.decode(version or b"", type=Recent)
+    return []
+
+
+def shops_since(recent: Recent, etag: str) -> list[str] | None:
+    """Return the shops that were written after a version; None if it is too old."""
+    etags = [before for before, _ in recent]
+    return [name for _, name in recent[etags.index(etag) :]] if etag in etags else None
 
 
 def rules_of_records(keys: Iterable[str]) -> LinkRules | None:
@@ -180,6 +197,11 @@ class LinkOwner(KeyOwner):
 
     def reservations(self, records: Iterable[bytes | None]) -> list[Reservation]:
         return LinkedKeys.of(self._settings, records).reservations
+
+    def added_since(self, version: bytes | None, etag: str) -> list[str] | None:
+        # The rules of a shop's own link follow only from all records.
+        names = None if self._settings.link else shops_since(recent_of(version), etag)
+        return names and [SHOPS + name for name in names]
 
     def is_state(self, key: str) -> bool:
         # If its records could not grow, a full shop could not send its lists.

@@ -72,6 +72,16 @@ class KeyOwner:
         """Return the reservations, given the values of all keys under ``records``."""
         return ()
 
+    def added_since(self, version: bytes | None, etag: str) -> list[str] | None:
+        """
+        Return the keys of the records that were written since an earlier version; None
+        if they are not known, or some reservation may have ended.
+
+        :param version: the present value of ``version_key``.
+        :param etag: the earlier ETag of that key.
+        """
+        return None
+
     def is_state(self, key: str) -> bool:
         """Whether a key has only the owner's state, which it may grow at any limit."""
         return False
@@ -98,6 +108,9 @@ class OwnedKeys:
         """By the length of the prefix, and under None for whole names.  So a key costs
         one lookup for each length, however many reservations there are."""
         self._refusals = defaultdict[int | None, dict[tuple[int, bytes], str]](dict)
+        self.add(reservations)
+
+    def add(self, reservations: Iterable[Reservation]) -> None:
         for one in reservations:
             length = len(one.name) if one.is_prefix else None
             self._names[length].add(name := (one.db, one.name))

@@ -91,7 +91,7 @@ class KeyRules:
         """The stored prefixes under which a member has seen Docket, such as
         ``("docket:", "billing:")``.  Their keys are majority keys."""
         self.owner = owner
-        self.reserve((), version=[])
+        self.reserve((), version="")
         self._fill()
 
     def _fill(self) -> None:
@@ -142,9 +142,19 @@ class KeyRules:
             self.found = ()
             self._fill()
 
-    def reserve(self, records: Iterable[bytes | None], *, version: object) -> None:
-        """Replace the reservations by those that follow from the owner's records."""
-        self.owned = self.owned_with(records)
+    def reserve(
+        self, records: Iterable[bytes | None], *, version: str, adds: bool = False
+    ) -> None:
+        """
+        Replace the reservations by those that follow from the owner's records.
+
+        :param version: the ETag of the owner's ``version_key``.
+        :param adds: whether the reservations so far stay.
+        """
+        if adds:
+            self.owned.add(self.owner.reservations(records))
+        else:
+            self.owned = self.owned_with(records)
         self.has_owned_keys = self.owned.refuses_any
         """Whether a client's write must ask ``owned``."""
         self.records_version = version

@@ -6,6 +6,7 @@ from itertools import takewhile
 
 from twisted_kvs.core.keys.rules import KeyRules
 from twisted_kvs.core.replica.pending import PendingSiblings
+from twisted_kvs.core.versions import etag
 
 
 def follow_records(rules: KeyRules, antichains: PendingSiblings) -> None:
@@ -13,9 +14,17 @@ def follow_records(rules: KeyRules, antichains: PendingSiblings) -> None:
     owner = rules.owner
     if not owner.records:
         return
-    version = [entry.dot for entry in antichains.durable(owner.version_key)]
-    if version != rules.records_version:
+    siblings = antichains.durable(owner.version_key)
+    version = etag([entry.dot for entry in siblings]) if siblings else ""
+    if version == rules.records_version:
+        return
+    latest = antichains.values.shown(siblings) if len(siblings) == 1 else None
+    added = owner.added_since(latest.value, rules.records_version) if latest else None
+    if added is None:
         entries = antichains.lister(deleted=False)(owner.records)
         stored = takewhile(lambda entry: entry[0].startswith(owner.records), entries)
         shown = [antichains.values.shown(siblings) for _, siblings in stored]
-        rules.reserve([entry.value for entry in shown if entry], version=version)
+    else:
+        shown = [antichains.values.shown(antichains.durable(key)) for key in added]
+    records = [entry.value for entry in shown if entry]
+    rules.reserve(records, version=version, adds=added is not None)

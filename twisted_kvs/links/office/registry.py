@@ -24,7 +24,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import TypeAlias, TypeVar
+from typing import TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -43,6 +43,8 @@ from twisted_kvs.core.errors import (
 from twisted_kvs.core.keys.databases import encoded_key
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 from twisted_kvs.core.messages.requests import Write
+from twisted_kvs.core.messages.results import Read
+from twisted_kvs.core.versions import etag
 from twisted_kvs.links.calls.reports import Report, Route, Setup
 from twisted_kvs.links.ends.setups import forgetting
 from twisted_kvs.links.ends.store import (
@@ -58,7 +60,13 @@ from twisted_kvs.links.fleet.edits import ALL, CommonSetup
 from twisted_kvs.links.fleet.overlaps import ClaimIndex, claims_of
 from twisted_kvs.links.fleet.setup_ids import SetupIds
 from twisted_kvs.links.fleet.shops import OUTDATED, Shop
-from twisted_kvs.links.linked_keys import SHOPS, SHOPS_VERSION
+from twisted_kvs.links.linked_keys import (
+    SHOPS,
+    SHOPS_VERSION,
+    Recent,
+    recent_of,
+    shops_since,
+)
 from twisted_kvs.links.pause import PAUSE, Pause
 
 BATCH_WRITES = 100
@@ -66,13 +74,12 @@ BATCH_WRITES = 100
 KNOWN_S = 5.0
 """For so long the first contacts of new shops share one reading of the records."""
 TRIES_MAX = 5
-RECENT_MAX = 32
-"""How many writes the value of ``SHOPS_VERSION`` names."""
+RECENT_MAX = 64
+"""How many writes the value of ``SHOPS_VERSION`` names.  So many first contacts share
+one reading of all records, at worst."""
 TAGS_SINCE = 12
 """The protocol version from which all members know the tags of ``fleet/addresses.py``.
 For an older member, a shop with a tag would differ."""
-_Recent: TypeAlias = list[tuple[str, str]]
-"""The last writes of single records, each with the version before it and its shop."""
 _T = TypeVar("_T")
 
 
@@ -88,7 +95,7 @@ class Records:
     version: str = ""
     read_at: float = -math.inf
     common: CommonSetup = field(default_factory=CommonSetup)
-    recent: _Recent = field(default_factory=list)
+    recent: Recent = field(default_factory=list)
 
     @cached_property
     def index(self) -> ClaimIndex:
@@ -131,8 +138,7 @@ class Registry:
     async def read(self) -> Records:
         """Return the records of all shops, also of removed ones."""
         read = await self.store.read(SHOPS_VERSION)
-        recent = decoded(value_of(read), _Recent) or []
-        records = Records(version=read.etag, recent=recent)
+        records = Records(version=read.etag, recent=_recent(read))
         records.read_at = self.store.node.runtime.now()
         for entry in await self.store.entries(encoded_key(0, SHOPS.encode())):
             if entry.key == SHOPS + ALL:
@@ -146,11 +152,9 @@ class Registry:
         read = await self.store.read(SHOPS_VERSION)
         if read.etag == records.version:
             return True
-        recent = decoded(value_of(read), _Recent) or []
-        versions = [version for version, _ in recent]
-        if records.version not in versions:
+        if (names := shops_since(recent := _recent(read), records.version)) is None:
             return False
-        for _, name in recent[versions.index(records.version) :]:
+        for name in names:
             if (shop := await self.shop(name)) is None:
                 return False
             records.put(shop)
@@ -241,8 +245,7 @@ class Registry:
         new = {one.name: one for one in shops if one != records.shops.get(one.name)}
         # Only the end of a rule ends an overlap, and a thousand shops may make their
         # first contact at once.
-        before = claims_of(records.shops[name] for name in new if name in records.shops)
-        if not new or not {*before} <= {*claims_of(new.values())}:
+        if not new or _ends_rules(records, new.values()):
             new |= {one.name: one for one in changes.admitted(records.shops | new)}
         batch, writes = list[Shop](), list[Write]()
         for number, shop in enumerate(new.values(), 1):
@@ -256,8 +259,8 @@ class Registry:
                 batch, writes = [], []
 
     def _writes(self, records: Records, shop: Shop) -> list[Write]:
-        etag, old = records.etags.get(shop.name), records.shops.get(shop.name)
-        expects = (etag,) if etag else None
+        known, old = records.etags.get(shop.name), records.shops.get(shop.name)
+        expects = (known,) if known else None
         writes = [Write(SHOPS + shop.name, msgspec.json.encode(shop), expects)]
         # Forget a new mirror, too: an import may have brought its old record back.
         for rule in sorted(_pushes(old) ^ _pushes(shop), key=str) if old else ():
@@ -277,7 +280,8 @@ class Registry:
         await self.store.node.runtime.turn.wait_for_time()
         expects = (records.version,) if records.version else ()
         recent = [*records.recent, *((records.version, one.name) for one in shops)]
-        recent = recent[-RECENT_MAX:] if len(shops) == 1 else []
+        is_named = len(shops) == 1 and not _ends_rules(records, shops)
+        recent = recent[-RECENT_MAX:] if is_named else []
         version = Write(SHOPS_VERSION, msgspec.json.encode(recent), expects)
         records.version = await self.store.write(version, *writes)
         records.recent = recent
@@ -321,6 +325,20 @@ class Registry:
                 return None  # An import has not brought it back yet.
         rules = LinkRules.of(shop.name, shop.wanted())
         return Setup(setup_id, rules, Route(office, ca), shop.added_by)
+
+
+def _recent(read: Read) -> Recent:
+    """Return the writes that ``SHOPS_VERSION`` names, unless it has siblings."""
+    version = read.version
+    return (
+        recent_of(version.value) if version and read.etag == etag([version.dot]) else []
+    )
+
+
+def _ends_rules(records: Records, shops: Collection[Shop]) -> bool:
+    """Whether new records lack some rule that is in force."""
+    old = filter(None, [records.shops.get(one.name) for one in shops])
+    return not {*claims_of(old)} <= {*claims_of(shops)}
 
 
 def _pushes(shop: Shop) -> set[Rule]:
