@@ -160,10 +160,9 @@ class Follower:
             # Only head office knows which rules outlast a newer file.  A pull that was
             # dropped meanwhile would hold, so keep the pulls until it has answered.
             pulls = [Edit(add=one) for one in dropped if one.kind == "pull"]
-            rules, _ = edited_rules(self.name, self.rules, pulls)
-            learned = replace(self._of_file, wanted=tuple(rules))
-            self._use(replace(learned, **asdict(LinkRules.of("", rules))))
-            await self._learn(learned, *dropped)
+            kept = LinkRules.of("", edited_rules(self.name, self.rules, pulls)[0])
+            self._use(Learned(**asdict(kept), wanted=tuple(kept.rules())))
+            await self._learn(self._learned, *dropped)
 
     async def follow_file(self) -> None:
         """Take the rules of the file, since head office has no other setup."""

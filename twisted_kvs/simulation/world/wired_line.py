@@ -203,11 +203,12 @@ class WiredLine:
         receiver.addressResolved(IPv4Address("TCP", address, portNumber))
         receiver.resolutionComplete()
 
-    def connectTCP(self, host: str, port: int, factory: Any, **_: Any) -> Any:
+    def connectTCP(self, host: str, port: int, factory: Any, **more: Any) -> Any:
         branch, clock = self._branch, self._branch.machines.clock
         up_s = branch.wire.up.enqueue(0, clock.seconds()) + branch.delay_s
         wait_s = up_s + branch.wire.down.enqueue(0, clock.seconds()) + branch.delay_s
-        name = self._hosts[int(host.rpartition(".")[2])]
+        network, _, number = host.rpartition(".")
+        name = self._hosts[int(number)] if network == "192.0.2" else host
         call = self.callLater(wait_s, self._connect, name, factory)
         connector = SimpleNamespace(
             stopConnecting=lambda: call.cancel() if call.active() else None
