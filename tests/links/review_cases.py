@@ -45,7 +45,8 @@ class ReviewCase(RouteCase):
         self.start(wire=self.wire)
         self.links = NodeLinks(self.office.nodes()[0], None, self.certificates)
         self.logged: list[str] = []
-        globalLogPublisher.addObserver(observer := self._observe)
+        observer: Any = self._observe
+        globalLogPublisher.addObserver(observer)
         self.addCleanup(globalLogPublisher.removeObserver, observer)
 
     def _observe(self, event: LogEvent) -> None:

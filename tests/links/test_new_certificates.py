@@ -66,7 +66,9 @@ class ReviewTests(ReviewCase):
 
     def test_an_issuing_ca_is_enough(self) -> None:
         issuing = self.new.create_child_ca()
-        self.announce(ca=text_of(self.old, issuing))
+        [answer] = self.chain.set(ca=text_of(self.old, issuing)).links
+        self.assertEqual(answer.warnings, [])
+        self.advance(20)
         self.write_files(issuing, issuing)
         self.assert_shops_get_the_new_one()
         self.reconnect()
@@ -113,8 +115,12 @@ class LastReleaseTests(ReviewCase):
 
     def test_it_needs_the_root_of_an_issuing_ca(self) -> None:
         issuing = self.new.create_child_ca()
-        self.announce(ca=text_of(self.old, issuing))
+        [answer] = self.chain.set(ca=text_of(self.old, issuing)).links
+        self.assertIn("needs the root CA", answer.warnings[0])
+        self.advance(20)
         self.write_files(issuing, issuing)
         self.assert_kept("runs 0.9.0, which needs the root CA")
-        self.announce(ca=text_of(self.old, issuing, self.new))
+        [answer] = self.chain.set(ca=text_of(self.old, issuing, self.new)).links
+        self.assertEqual(answer.warnings, [])
+        self.advance(20)
         self.assert_shops_get_the_new_one()

@@ -68,7 +68,8 @@ class MoveTests(NatCase):
         self.routers[OFFLINE].filter()
 
     def init(self, words: str) -> None:
-        kvs(f"init --dir {self.files} {words}")
+        with self.office.asked.place.inside():  # With a new CA, it asks the nodes.
+            kvs(f"init --dir {self.files} {words}")
 
     def listed(self, options: str = "") -> dict[str, Any]:
         found = json.loads(self.office.kvs(f"link ls --json {options}"))

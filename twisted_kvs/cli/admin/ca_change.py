@@ -18,6 +18,7 @@ from typing import Any
 
 from twisted_kvs.client import Client, NoNodeReached
 from twisted_kvs.core.errors import BadConfiguration, KVSError
+from twisted_kvs.links.authorities import NEEDS_ROOT
 from twisted_kvs.pem import read_bundle, read_pem
 from twisted_kvs.service.configuration.env_file import read_env_file
 from twisted_kvs.service.configuration.env_values import unquoted
@@ -28,18 +29,19 @@ NAMES_MAX = 10
 """How many shops a refusal names."""
 
 
-def check_shops(directory: Path, issuer: bytes, warn: Callable[[str], None]) -> None:
+def check_shops(
+    directory: Path, nodes: str, issuer: bytes, warn: Callable[[str], None]
+) -> None:
     """
     Raise ``BadConfiguration`` if a CA is new to the nodes, and a shop may lack it.
 
+    :param nodes: their addresses, with commas between.
     :param issuer: the certificate of the CA that signs, one of those in ``ca.crt``.
     """
     ca = directory / CA_CERT
     try:
         settings = read_env_file(str(directory / CLIENT_ENV))
-        nodes, token = (
-            unquoted(settings.get(n, "")) for n in ("KVS_NODE", "KVS_TOKEN")
-        )
+        token = unquoted(settings.get("KVS_TOKEN", ""))
         with Client(nodes, token=token, ca=str(ca)) as client:
             lacking = _lacking(client, ca)
     except (KVSError, OSError) as error:
@@ -70,7 +72,9 @@ def _lacking(client: Client, ca: Path) -> list[str]:
     return [
         one["name"]
         for one in answers
-        if one["changes"] or setups[one["name"]] in ("pending", "differs")
+        if one["changes"]
+        or setups[one["name"]] in ("pending", "differs")
+        or any(NEEDS_ROOT in warning for warning in one["warnings"])
     ]
 
 

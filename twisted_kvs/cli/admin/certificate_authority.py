@@ -15,12 +15,13 @@ from tempfile import NamedTemporaryFile
 from typing import TypeAlias
 
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from twisted_kvs.core.errors import BadConfiguration
+from twisted_kvs.links.authorities import has_signed
 from twisted_kvs.peers.sockets.certificates import shake_hands
 from twisted_kvs.pem import normal_pem
 
@@ -87,7 +88,7 @@ class Authority:
             raise BadConfiguration("expected the CA's certificate as PEM, for its key")
         self._ca_cert = max(for_key, key=lambda one: one.not_valid_after_utc)
         self._has_rival = any(
-            one not in for_key and not _has_signed(one, self._ca_cert) for one in parsed
+            one not in for_key and not has_signed(one, self._ca_cert) for one in parsed
         )
         self._key = key
         self._now = now
@@ -149,14 +150,6 @@ class Authority:
             public = self._key.public_key()
             return x509.AuthorityKeyIdentifier.from_issuer_public_key(public)
         return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_id)
-
-
-def _has_signed(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
-    try:
-        certificate.verify_directly_issued_by(issuer)
-    except (ValueError, TypeError, InvalidSignature):
-        return False
-    return True
 
 
 def names_host(pem: bytes, host: str) -> bool:

@@ -205,7 +205,8 @@ class ClusterFiles:
         """Raise ``BadConfiguration`` if the prepared certificates may strand a shop."""
         has_cluster = (self._directory / PLAN).exists()
         if self._new_ca and has_cluster and self._directory / SECRET not in self._new:
-            check_shops(self._directory, self._new_ca, warn)
+            # The nodes in client.env may all have been replaced since.
+            check_shops(self._directory, ",".join(self.nodes()), self._new_ca, warn)
 
     def _update_seeds(
         self, node: Name, plan: ClusterPlan, nodes: Sequence[Name]

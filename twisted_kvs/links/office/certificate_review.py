@@ -29,7 +29,7 @@ from typing import NamedTuple
 
 from twisted.logger import Logger
 
-from twisted_kvs.links.authorities import bundle_of
+from twisted_kvs.links.authorities import NEEDS_ROOT, PLAIN, bundle_of
 from twisted_kvs.links.calls.reports import Report
 from twisted_kvs.links.ends.reports import LinkReports
 from twisted_kvs.links.ends.store import record_key
@@ -46,10 +46,6 @@ NAMES_MAX = 10
 """How many shops a line of the log names."""
 _UNCONFIRMED = "has not confirmed its CA; see: kvs link set --office-ca"
 _LACKS = "does not trust its CA; see: kvs link set --office-ca"
-_NEEDS_ROOT = (
-    "runs 0.9.0, which needs the root CA as a plain certificate; update it, or see: "
-    "kvs link set --office-ca"
-)
 
 
 class _KnownCa(NamedTuple):
@@ -151,7 +147,7 @@ def _why_stranded(trust: _KnownCa, ca: str, replacement: Replacement) -> str:
         if _accepts(bundle, replacement.new, is_old_release=is_old):
             return ""
         if _accepts(bundle, replacement.old, is_old_release=is_old):
-            return _NEEDS_ROOT if _accepts(bundle, replacement.new) else _LACKS
+            return NEEDS_ROOT if _accepts(bundle, replacement.new) else _LACKS
         if trust.has_no_other:
             return ""  # It dials a proxy that has a certificate of its own.
     # Whatever has accepted the old certificate accepts another one of the same CA.
@@ -162,7 +158,7 @@ def _accepts(
     bundle: Bundle, server: ssl.SSLContext, *, is_old_release: bool = False
 ) -> bool:
     if is_old_release:
-        plain = [c for c in bundle.certificates if c.startswith(b"-----BEGIN CERT")]
+        plain = [c for c in bundle.certificates if c.startswith(PLAIN)]
         bundle = Bundle(tuple(plain), "")
     try:
         shake_hands(server, client_context(bundle, partial_chain=not is_old_release))
