@@ -576,7 +576,7 @@ def links(session: nox.Session) -> None:
     switch = (*AS_ROOT, *IN_DOCKER, "KVS_PROCESS_TESTS=1", "KVS_HOST_TESTS=required")
     # The tests mostly wait, those with NAT longest.  The gate has FirstShopTests.
     modules = (
-        *("nat", "moves", "example", "dialling", "restores"),
+        *("nat", "moves", "example", "dialling", "restores", "replacements"),
         "first_shop.GuideTests",
         *("tokens", "updates", "celery", "proxies", "systemd", "new_ca"),
     )

@@ -10,7 +10,7 @@ from twisted.internet.defer import ensureDeferred
 from tests.selection import slow
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
-from twisted_kvs.core.messages.link_changes import LinkRemoval
+from twisted_kvs.core.messages.link_changes import LinkChange, LinkRemoval
 from twisted_kvs.links.ends.store import LinkStore
 from twisted_kvs.links.fleet.shops import Shop
 from twisted_kvs.links.office.registry import Registry
@@ -19,6 +19,7 @@ from .chain import RULES
 from .import_cases import ImportCase
 
 OFFERS, SALES = Rule("pull", "offer:"), Rule("push", "sale:")
+NEWS = Rule("pull", "news:")
 OWN_JOBS = Rule("receive", "shop7:jobs", at_office="{shop}:jobs")
 ADDRESS = "https://new.test:8080"
 
@@ -99,15 +100,22 @@ class EmptyOfficeTests(SetupCase):
 
     def test_a_newer_file(self) -> None:
         """
-        A shop keeps the rules of its newer file, and gets the backup's quota and pause.
+        A shop with a newer file gets the backup's changes, also those only for itself.
         """
-        self.chain.set(paused=True)
-        lines = self.replace_office_after_new_file()
-        self.load(lines)
+        own = LinkChange([RULES.name], add=[NEWS], paused=True)
+        self.wait(self.office.links().change(own))
+        self.load(self.replace_office_after_new_file())
+        self.assertEqual(self.standing(), "latest")
         shop = self.record()
-        self.assertEqual(
-            (shop.rules(), shop.quota, shop.is_paused), (RULES.rules(), 10**6, True)
-        )
+        self.assertEqual({*shop.rules()} ^ {*RULES.rules()}, {OFFERS, NEWS, SALES})
+        self.assertEqual((shop.quota, shop.is_paused), (10**6, True))
+
+    def test_a_shop_that_the_backup_lacks(self) -> None:
+        """It has connected before the import, and gets what was set for all."""
+        lines = self.replace_office_after_new_file()
+        self.load(one for one in lines if b"~link:shop:shop7" not in one)
+        self.assertEqual(self.standing(), "latest")
+        self.assertEqual({*self.record().rules()} ^ {*RULES.rules()}, {OFFERS, SALES})
 
     def test_a_newer_file_of_a_removed_shop(self) -> None:
         """
