@@ -89,8 +89,8 @@ def add(
     Each rule may be repeated.  For another database than 0, write 3/PREFIX or 3/LIST.
     No node is contacted.  If head office has no auth file, give --auth-file ''.
 
-    A newer file of a shop replaces the older one when it first connects, and also the
-    rules and addresses that kvs link set has given the shop.
+    A newer file of a shop replaces the older one when it first connects.  What kvs
+    link set has changed, for this shop or for all, also applies to the new file.
     """
     from twisted_kvs.links.link_file import LinkFile, parse_link_file
 
