@@ -12,7 +12,7 @@ from tests.links.chain import Cluster
 from tests.links.mirror_cases import COUNT, CheckCase, fill_hash
 from tests.selection import slow
 from twisted_kvs.commands import meter
-from twisted_kvs.core.keys.link_rules import LinkRules
+from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.links.calls.base import Call
 from twisted_kvs.links.calls.mirrors import Publish, ReadItems, ReadPart, Update
@@ -379,3 +379,71 @@ class PushedKeysTests(SeveralKeysTests):
     """The same holds at head office."""
 
     pushes = True
+
+
+@slow
+class SplitTargetTests(StateCase):
+    """Both sides of a partition within the target write the same keys."""
+
+    def write_at_each_side(self, write: Callable[[int], object]) -> None:
+        network = self.chain.machines.network
+        network.cut(*self.target.names)
+        self.advance(8)
+        for n in range(2):
+            self.chain.dials = n
+            write(n)
+            self.advance(5)
+        for node in self.target.nodes():
+            self.assertGreater(self.target("DBSIZE", at=node), 1)
+
+    def check_nothing_is_doubled(self) -> None:
+        def write(n: int) -> None:
+            self.source("INCRBY", f"{self.prefix}count", 5)
+            self.source("RPUSH", f"{self.prefix}short", n)
+            self.source("RPUSH", f"{self.prefix}long", *range(1200))
+            self.source("XADD", f"{self.prefix}stream", "MAXLEN", 1, "*", "n", n)
+
+        self.write_at_each_side(write)
+        self.chain.cut_line()
+        self.chain.machines.network.heal()
+        self.advance(15)
+        self.assertTrue(self.target.is_calm())
+        self.assertEqual(self.read(self.target), self.source.contents(self.prefix))
+
+    def test_nothing_is_doubled_in_a_shop(self) -> None:
+        self.begin(shop_nodes=2)
+        self.check_nothing_is_doubled()
+
+    def test_nothing_is_doubled_at_head_office(self) -> None:
+        self.pushes = True
+        self.begin(office_nodes=2)
+        self.check_nothing_is_doubled()
+
+    def test_a_merged_set_is_copied_again_within_seconds(self) -> None:
+        self.pushes = True
+        self.begin(office_nodes=2)
+
+        def write(n: int) -> None:
+            self.transact(("DEL", self.key), ("SADD", self.key, n))
+
+        self.write_at_each_side(write)
+        self.advance(60)
+        self.chain.machines.network.heal()
+        self.advance(15)
+        self.assertEqual(self.read(self.target), self.states[-1])
+
+    def test_the_pushes_of_clients_still_merge(self) -> None:
+        """Once its rule is dropped, a list that the link has written is ordinary."""
+        self.pushes = True
+        self.begin(office_nodes=2)
+        self.write("RPUSH", self.key, "a")
+        self.watch_until_equal()
+        self.chain.set(drop=[Rule("push", "sale:")])
+        self.advance(40)
+        self.chain.machines.network.cut(*self.office.names)
+        self.advance(8)
+        for node, element in zip(self.office.nodes(), "bc", strict=True):
+            self.office("RPUSH", "shop7:sale:all", element, at=node)
+        self.chain.machines.network.heal()
+        self.advance(15)
+        self.assertEqual(self.office.queue("shop7:sale:all"), [b"c", b"b", b"a"])

@@ -71,7 +71,7 @@ keys need not ask the source about these names."""
 IDLE_S = {"pull": 5.0, "push": 300.0}
 """An idle mirror checks or writes its record this often, to notice a restore or a merge
 at the target.  A ``--push`` mirror checks seldom, since head office is the target of
-all its shops."""
+all its shops; but as often as a ``--pull`` while it expects a merge."""
 READ_S = 0.25
 """How long the feed may need for its next page.  An old live page is the latest only
 if no other follows within this time."""
@@ -250,7 +250,8 @@ class Mirror(Transfer):
     async def _step(self, feed: Moments) -> None:
         """Apply new changes, and do a little of each other work."""
         record, now = self._record, self.world.now()
-        idle_at = record.confirmed_at + IDLE_S[self.rule.kind]
+        idle_s = IDLE_S["pull" if record.may_merge else self.rule.kind]
+        idle_at = record.confirmed_at + idle_s
         wait_s = max(min(idle_at, self._work_at()) - now, 0)
         has_room = len(record.progress.large) <= LARGE_MAX or wait_s
         if has_room and (page := await self._next_page(feed, wait_s)):

@@ -76,6 +76,9 @@ class MirrorRecord:
         begin, while ``stored`` still has the target's old record."""
         self.written_at = self.confirmed_at = 0.0
         """When the record was last written, and when it was last seen unchanged."""
+        self.may_merge = False
+        """Whether the mirror may have written at two sides of a partition of the target
+        that has not healed yet."""
         self._last_id = ""
 
     async def load(self) -> Found:
@@ -83,17 +86,22 @@ class MirrorRecord:
         transfer, before = self._transfer, self.stored
         self.stored = await transfer.target.ask(Load(transfer.rule))
         self.confirmed_at = transfer.world.now()
+        self.may_merge &= self.stored.is_partial
         ids = [record.id for record in self.stored.records]
         if self.stored.etag == before.etag:
             return Found.UNCHANGED
         if ids == [record.id for record in before.records]:
             return Found.PART_OF_LAST_WRITE
-        return Found.LAST_WRITE if ids == [self._last_id] else Found.OTHER_RECORD
+        if ids == [self._last_id]:
+            return Found.LAST_WRITE
+        self.may_merge = self.stored.is_partial
+        return Found.OTHER_RECORD
 
     async def is_unchanged(self) -> bool:
         transfer = self._transfer
         stored = await transfer.target.ask(Load(transfer.rule))
         self.confirmed_at = transfer.world.now()
+        self.may_merge &= stored.is_partial
         return stored.etag == self.stored.etag
 
     async def apply(
