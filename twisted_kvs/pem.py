@@ -58,7 +58,7 @@ class Bundle(NamedTuple):
     def check(self) -> None:
         """Raise ``BadConfiguration`` if a part cannot be loaded, or none is there."""
         if self.fault or not self.certificates:
-            raise BadConfiguration(self.fault or "no certificate")
+            raise BadConfiguration(self.fault or "no valid certificate")
 
     def add_to(self, context: ssl.SSLContext) -> None:
         """Let a context trust the certificates."""

@@ -502,6 +502,15 @@ class CertificateTests(DialCase):
             else:
                 self.assertIn("lacks the name office", self.reason(asking))
 
+    def test_a_closed_idle_connection_is_no_cut(self) -> None:
+        """The end of TLS crosses a request, and its bytes are no part of an answer."""
+        ca = trustme.CA()
+        self.assert_accepts("office", text_of(ca), ca.issue_cert("office"))
+        asking = self.ask()
+        self.ends[-1].transport.loseConnection()
+        self.wait(1)
+        self.failureResultOf(asking, Closed)
+
     def test_an_unexpected_error_is_the_reason(self) -> None:
         def fail(*_: object) -> None:
             raise MemoryError("no executable memory")

@@ -45,7 +45,7 @@ def why_unusable(ca: str, wall_s: float) -> str:
     """Return the part of a CA that a shop cannot use; empty if there is none."""
     bundle = bundle_of(ca)
     if bundle.fault or not bundle.certificates:
-        return bundle.fault or "no certificate"
+        return bundle.fault or "no valid certificate"
     certificates = [*_parsed(bundle)]
     # A CA may be there twice, with its old certificate and a renewed one.
     valid = [c for c in certificates if c.not_valid_after_utc.timestamp() > wall_s]

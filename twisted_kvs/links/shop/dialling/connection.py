@@ -77,6 +77,7 @@ class OfficeConnection(Protocol):
         self._uri = URI.fromBytes((way.url + PATH).encode())
         self._host = self._uri.host.decode().strip("[]")
         self._http, self._body = _HttpClient(), _Body()
+        self._input = _Input(self._http)
         self._tls: TlsClient | None = None
         self._above: Any = None
         """The protocol that gets the input: the tunnel's, then TLS or HTTP."""
@@ -89,8 +90,11 @@ class OfficeConnection(Protocol):
         """Set while the connection waits for head office."""
         self.has_answered = False
         """Whether a whole answer or a page has arrived."""
-        self.is_unanswered = False
-        """Whether no byte has arrived since the last request."""
+
+    @property
+    def is_unanswered(self) -> bool:
+        """Whether no byte of HTTP has arrived since the last request."""
+        return not self._input.has_arrived
 
     def note_answer(self) -> None:
         """Note that the bytes read so far were a whole answer or a page."""
@@ -105,7 +109,6 @@ class OfficeConnection(Protocol):
 
     def dataReceived(self, data: bytes) -> None:
         self._moved_bytes += len(data)
-        self.is_unanswered = False
         if self._above is not None:
             self._above.dataReceived(data)
 
@@ -158,7 +161,8 @@ class OfficeConnection(Protocol):
             if proxy.authorization:
                 headers.addRawHeader("Proxy-Authorization", proxy.authorization)
         request = _Request(method, target, headers, upload, keeps_open)
-        self._body, self.is_unanswered = _Body(), True
+        self._body = _Body()
+        self._input.expect()
         responded = self._http.request(request).addCallback(self._body.receive)
         return await self._wait(responded, ANSWER_S, upload.length if upload else 0)
 
@@ -191,11 +195,11 @@ class OfficeConnection(Protocol):
         if is_secure:
             # A certificate has a name without the dot of the root.
             name = self._host.removesuffix(".")
-            self._tls = TlsClient(self._http, _context(self.way.ca), name)
+            self._tls = TlsClient(self._input, _context(self.way.ca), name)
             self._hand_to(self._tls)
             await self._wait(self._tls.secured, ANSWER_S)
         else:
-            self._hand_to(self._http)
+            self._hand_to(self._input)
 
     async def _connect_to(self, host: str, port: int) -> None:
         """Connect to the first address of a host that accepts."""
@@ -310,6 +314,28 @@ def _cached_context(ca: str, _modified_ns: int) -> ssl.SSLContext:
     context.check_hostname, context.hostname_checks_common_name = True, False
     context.set_alpn_protocols(["http/1.1", PATIENT.decode()])
     return context
+
+
+class _Input(Protocol):
+    """Notes input for HTTP.  The alert with which a proxy closes TLS is none."""
+
+    def __init__(self, http: Any) -> None:
+        self._http = http
+        self.has_arrived = False
+        """Whether there was any since ``expect``."""
+
+    def expect(self) -> None:
+        self.has_arrived = False
+
+    def connectionMade(self) -> None:
+        self._http.makeConnection(self.transport)
+
+    def dataReceived(self, data: bytes) -> None:
+        self.has_arrived = True
+        self._http.dataReceived(data)
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        self._http.connectionLost(reason)
 
 
 class _Upload:
