@@ -13,6 +13,7 @@ from tests.links.mirror_cases import COUNT, CheckCase, fill_hash
 from tests.selection import slow
 from twisted_kvs.commands import meter
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
+from twisted_kvs.core.pages.paths import position_of
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.links.calls.base import Call
 from twisted_kvs.links.calls.mirrors import Publish, ReadItems, ReadPart, Update
@@ -21,7 +22,7 @@ from twisted_kvs.links.ends.mirrors import MirrorEnd
 from twisted_kvs.links.shop.mirrors import large_values
 
 MIRRORS = LinkRules("shop7", pull=("price:",), push=("sale:",))
-SPREAD = [f"f{n}" for n in range(0, COUNT, 60)]
+SPREAD = [f"f{n}" for n in range(0, COUNT, 20)]
 """Fields of so many pages that the feed does not carry their items."""
 
 
@@ -106,7 +107,7 @@ class StateCase(CheckCase):
 
     def rename_similar(self, content: object = "new") -> None:
         self.source("COPY", self.key, "next")
-        self.source("HSET", "next", *pairs(SPREAD[::5], content))
+        self.source("HSET", "next", *pairs(SPREAD[::15], content))
         self.source("HDEL", "next", "f1")
         self.write("RENAME", "next", self.key)
 
@@ -131,6 +132,27 @@ class PulledValueTests(StateCase):
             ("EXPIRE", self.key, 900),
         )
         self.watch_until_equal()
+
+    def test_a_change_during_the_last_read(self) -> None:
+        """One field is in a span that has arrived, the other in the last span."""
+        self.begin_with_hash()
+        self.fetch_slowly()
+        first, *_, last = sorted(SPREAD, key=lambda name: position_of(name.encode()))
+        self.write("HSET", self.key, *pairs(SPREAD, "new"))
+        self.keep_writing(
+            lambda n: self.write("HSET", self.key, *pairs([first, last], n))
+        )
+
+    def test_pages_that_are_emptied_during_a_cut(self) -> None:
+        """The source has swept these pages when the line is back."""
+        self.begin_with_hash()
+        self.chain.cut_line()
+        names = [b"f%d" % n for n in range(COUNT)]
+        self.write("HDEL", self.key, *[n for n in names if position_of(n) < 2**30])
+        self.advance(100)
+        self.write("HSET", self.key, max(names, key=position_of), "new")
+        self.chain.heal()
+        self.watch_until_equal(every_s=0.5)
 
     def test_cuts_and_restarts_keep_no_mix(self) -> None:
         self.begin_with_hash()
@@ -198,7 +220,7 @@ class PulledValueTests(StateCase):
         """The target goes from its wrong value to the right one in one step."""
         self.begin_with_hash()
         self.fetch_slowly()
-        words = pairs(SPREAD[::5], "wrong")
+        words = pairs(SPREAD[::15], "wrong")
         self.tamper(self.target, "HSET", f"{self.target_prefix}all", *words)
         self.states.insert(0, self.read(self.target))
         self.chain.stop_link(self.shop.nodes()[0])

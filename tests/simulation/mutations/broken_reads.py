@@ -123,7 +123,7 @@ MUTATIONS = (
     Mutation(
         "R26",
         "a dropped seal leaves no grave",
-        "for seal in seals if not is_internal(seal[1])",
+        "for seal in seals if self._needs_grave(seal[1])",
         "for seal in ()",
         History(
             "put node=n0; advance milliseconds=200; "

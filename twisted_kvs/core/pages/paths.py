@@ -30,12 +30,14 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from itertools import product
 from typing import TypeAlias
 
-from twisted_kvs.core.crdt.contents import FIELD_TTLS_PREFIX
+from twisted_kvs.core.crdt.contents import FIELD_TTLS_PREFIX, content_of, is_paged
 from twisted_kvs.core.crdt.heads import DEPTH_MAX
 from twisted_kvs.core.crdt.state import History, State
+from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.keys.rows import ROWS, head_of, rows_of
 from twisted_kvs.core.settings import PageSize
 
@@ -126,6 +128,14 @@ def pages_of(key: str, tree: bytes) -> str:
 def is_page(key: str) -> bool:
     """Return whether a stored key is that of a page."""
     return key[0] == ROWS and key.startswith(rows_of(head_of(key)) + PAGE)
+
+
+def is_named_by(page: str, heads: Iterable[bytes | None]) -> bool:
+    """Return whether one of some stored values is a head with the tree of a page."""
+    tree, _ = parse_page_name(page[len(rows_of(head_of(page))) :])
+    with suppress(ValueDamaged):
+        return any(tree in content_of(h or b"").items for h in heads if is_paged(h))
+    return True
 
 
 def parse_page_name(text: str) -> tuple[bytes, str]:

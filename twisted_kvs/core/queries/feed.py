@@ -51,7 +51,7 @@ from twisted_kvs.core.keys.databases import (
 )
 from twisted_kvs.core.keys.rows import ROWS, head_of, is_internal, outside, rows_of
 from twisted_kvs.core.keys.validation import NO_KEY
-from twisted_kvs.core.pages.paths import PAGE
+from twisted_kvs.core.pages.paths import is_named_by, is_page
 from twisted_kvs.core.payload import Checkpoint
 from twisted_kvs.core.replica.outcomes import Frontier
 from twisted_kvs.core.replica.pending import PendingSiblings
@@ -327,9 +327,11 @@ class Feed:
                 )
                 wanted = key.startswith(prefixes)
                 wanted = wanted and key != NO_KEY and not is_internal(key)
-                is_page = wanted and self._names_pages and _is_page(stored, antichains)
+                names_page = (
+                    wanted and self._names_pages and _is_page(stored, antichains)
+                )
                 wanted = wanted and key not in page.keys
-                if wanted and key != stored and not is_page:
+                if wanted and key != stored and not names_page:
                     wanted = self._is_changed_by(
                         stored, dot, antichains.durable(key), antichains.values.load
                     )
@@ -339,7 +341,7 @@ class Feed:
                     return (
                         done if previous is None else join(done, until(upto, previous))
                     )
-                if is_page:
+                if names_page:
                     page.written_pages.setdefault(key, []).append(stored)
                 previous = dot
             if last is None:
@@ -369,11 +371,25 @@ class Feed:
 
 def _is_page(stored: str, antichains: PendingSiblings) -> bool:
     """
-    Whether a key is a page of a collection.  A deleted page does not count: its items
-    have moved to pages that were written, too, or its whole tree is gone.
+    Whether a key is a page of a collection whose items may have changed.
+
+    A deleted page counts only if the sweeper has sealed it because it was empty: a
+    reader that was away has missed the write that emptied it.  It does not count if its
+    items have moved to pages below it, or its whole tree is gone.
     """
-    is_named_so = stored.startswith(rows_of(head_of(stored)) + PAGE)
-    return is_named_so and any(one.value for one in antichains.durable(stored))
+    if not is_page(stored):
+        return False
+    if _has_value(stored, antichains):
+        return True
+    heads = [one for one in antichains.durable(head_of(stored)) if is_paged(one.value)]
+    if not is_named_by(stored, [antichains.values.load(one).value for one in heads]):
+        return False
+    below = antichains.durable_rows.listed(stored, stored)
+    return not any(_has_value(row, antichains) for row in below)
+
+
+def _has_value(stored: str, antichains: PendingSiblings) -> bool:
+    return any(one.value for one in antichains.durable(stored))
 
 
 def for_reader(checkpoint: Checkpoint, durable: Frontier) -> Checkpoint:

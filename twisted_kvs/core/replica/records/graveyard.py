@@ -26,10 +26,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from twisted_kvs.core.causality import EMPTY, VersionVector
+from twisted_kvs.core.crdt.contents import is_paged
 from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.gc.bulk_seals import BulkSeal
 from twisted_kvs.core.gc.retired_actors import Retired
-from twisted_kvs.core.keys.rows import is_internal
+from twisted_kvs.core.keys.rows import head_of, is_internal
+from twisted_kvs.core.pages.paths import is_named_by, is_page
+from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.replica.reader import Change, VersionReader
 from twisted_kvs.core.replica.state import GraveyardChanges, ReplicaState
 from twisted_kvs.core.versions import Version
@@ -42,14 +45,16 @@ versions divided by this number; that bounds their disk space."""
 class Graveyard:
     """The graves of one store: bounded in number, and complete above ``horizon``."""
 
-    def __init__(self, reader: VersionReader, *, graves_min: int) -> None:
+    def __init__(
+        self, reader: VersionReader, antichains: PendingSiblings, *, graves_min: int
+    ) -> None:
         """
         Call ``load`` next.
 
         :param reader: counts the durable graves and versions.
         :param graves_min: up to this many graves are never discarded for their number.
         """
-        self._reader = reader
+        self._reader, self._antichains = reader, antichains
         self._graves_min = graves_min
         self.horizon: VersionVector = EMPTY
         self.packed_horizon: VersionVector = EMPTY
@@ -76,7 +81,24 @@ class Graveyard:
         """Keep graves for the seals that the open commit drops."""
         # Keep a grave even if other versions of the key are left: a reader may have
         # received these versions while the deletion won against them.
-        self._new += [seal for seal in seals if not is_internal(seal[1])]
+        self._new += [seal for seal in seals if self._needs_grave(seal[1])]
+
+    def _needs_grave(self, key: str) -> bool:
+        """
+        Of the internal keys, a reader needs only the pages of an existing collection.
+        It would otherwise keep the items of a page that was emptied, and then swept.
+        """
+        if not is_internal(key):
+            return True
+        if not is_page(key):
+            return False
+        siblings, load = (
+            self._antichains.applied(head_of(key)),
+            self._antichains.values.load,
+        )
+        return is_named_by(
+            key, [load(one).value for one in siblings if is_paged(one.value)]
+        )
 
     def bury_bulk(self, version: Version) -> None:
         """Keep graves for the keys of a bulk seal that the open commit drops."""
