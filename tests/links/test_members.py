@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+import socket
 from typing import Any
 
 from msgspec.structs import replace
@@ -184,6 +185,20 @@ class RemovalTests(CommandsCase):
         self.assertIsNone(self.report("b", self.first, {"X-Forwarded-For": "10.9.9.9"}))
         said = self.printed(f"remove {self.first.name}")
         self.assertRegex(said, "a, b: .*http://balancer:8080 must lead to another")
+
+    def test_name_of_a_member(self) -> None:
+        """The command refuses until that name also leads to another member."""
+        in_dns = {"office.test": [self.first.host]}
+
+        def look_up(host: str, *_: object, **__: object) -> list[object]:
+            return [(0, 0, 0, "", (one, 0)) for one in in_dns.get(host, [host])]
+
+        self.patch(socket, "getaddrinfo", look_up)
+        known = Addresses((f"http://office.test:{PORT}",))
+        self.report("a", self.first, addresses=known)
+        self.assertIn(" of a;", self.printed(f"remove {self.first.name}", 2))
+        in_dns["office.test"].append(self.second.host)
+        self.printed(f"remove {self.first.name}")
 
     def test_unknown_addresses(self) -> None:
         """As after a restore, a shop is known that has not reported."""

@@ -68,7 +68,7 @@ def _details(link: Fields, now: float) -> Iterator[str]:
     if addresses := one_line(", ".join(addresses_of(link))):
         is_partial = link["addresses"].get("is_partial")
         yield f"it dials{' at least' if is_partial else ''}: {addresses}"
-    elif link["end"] == "office":
+    elif link["end"] == "office" and "addresses" in link:
         yield "its addresses are unknown until it reports"
     if office := link.get("office"):
         yield f"addresses from kvs link set: {', '.join(office)}"

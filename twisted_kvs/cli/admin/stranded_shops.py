@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import socket
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import cache
 from typing import Any
 
 from twisted_kvs.client import Client
@@ -16,6 +19,8 @@ from .link_table import one_line
 LEARNING_S = 45.0
 """A connected shop hears of a new member within 30 s, and then proves its address."""
 POLL_S = 2.0
+LOOKUPS_MAX = 20
+"""So many names are looked up; a shop can report any, and each may take seconds."""
 
 
 def wait_for_shops(
@@ -32,6 +37,7 @@ def wait_for_shops(
     :raises BadRequest: if one still does; at once if no such shop is connected.
     """
     until, has_waited = now() + LEARNING_S, False
+    resolve = cache(_resolve)
     while node in (status := read_status(client)).view:
         answer: Any = client.ask("GET", "/kvs/links")
         if not (
@@ -44,6 +50,7 @@ def wait_for_shops(
             )
             return
         addresses = {name: addresses_of(one) for name, one in shops.items()}
+        addresses = _by_members(addresses, status.view, resolve)
         if not (names := stranded(addresses, node, status.alive)):
             _warn_of_other_names(addresses, status.view, node, announce)
             return
@@ -56,6 +63,38 @@ def wait_for_shops(
             )
         has_waited = True
         sleep(POLL_S)
+
+
+def _resolve(name: str) -> set[str]:
+    """Return the IP addresses of ``HOST:PORT``, each with the port."""
+    host, _, port = name.rpartition(":")
+    with suppress(OSError, UnicodeError):
+        found = socket.getaddrinfo(host.strip("[]"), None, type=socket.SOCK_STREAM)
+        return {f"{one[4][0]} {port}" for one in found}
+    return set()
+
+
+def _by_members(
+    shops: Mapping[str, Sequence[str]],
+    members: Sequence[str],
+    resolve: Callable[[str], set[str]],
+) -> dict[str, Sequence[str]]:
+    """Return the addresses of shops, with members in place of their names in DNS."""
+    ports = {one.rpartition(":")[2] for one in members}
+    names = {url: node_at(url) for url in {u for urls in shops.values() for u in urls}}
+    others = sorted(
+        url
+        for url, name in names.items()
+        if name not in members and name.rpartition(":")[2] in ports
+    )
+    own = {
+        url: [f"http://{one}" for one in members if resolve(one) & resolve(names[url])]
+        for url in others[:LOOKUPS_MAX]
+    }
+    return {
+        shop: [one for url in urls for one in own.get(url) or [url]]
+        for shop, urls in shops.items()
+    }
 
 
 def _warn_of_other_names(

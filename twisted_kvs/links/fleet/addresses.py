@@ -169,5 +169,5 @@ def why_stranding(node: str, shops: Sequence[str]) -> str:
     return (
         f"{node} was not removed: no other running member is known to be among the "
         f"addresses of {', '.join(shops[:NAMED_MAX])}{more}; a shop learns new members "
-        "while it is connected, see: kvs link ls NAME"
+        "while it is connected, unless it dials another name; see: kvs link ls NAME"
     )
