@@ -151,10 +151,10 @@ class KeyRules:
         :param version: the ETag of the owner's ``version_key``.
         :param adds: whether the reservations so far stay.
         """
-        if adds:
-            self.owned.add(self.owner.reservations(records))
-        else:
+        if not adds:
             self.owned = self.owned_with(records)
+        else:
+            self.owned.add(self.owner.reservations(records))
         self.has_owned_keys = self.owned.refuses_any
         """Whether a client's write must ask ``owned``."""
         self.records_version = version
