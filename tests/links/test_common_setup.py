@@ -214,6 +214,14 @@ class NewFileTests(SetupCase):
         pushed = [b"shop7:stock:1", b"shop7:stock:2"]
         self.assertCountEqual(self.office("KEYS", "shop7:*"), pushed)
 
+    def test_pull_of_the_old_file_ends(self) -> None:
+        """Its keys are ordinary ones as soon as head office has answered."""
+        self.start()
+        self.office("SET", "price:1", "a")
+        self.advance(3)
+        self.new_file(LinkRules.of(RULES.name, [ORDERS]))
+        self.assertEqual(self.shop.client().ask("SET", "price:1", "own"), "OK")
+
     def test_new_machine(self) -> None:
         self.start()
         self.change("shop7", add=[OFFERS])

@@ -286,8 +286,8 @@ class MirrorTests(SynchronousTestCase):
         play(
             f"""
             scribble rule='stock'; new_file rules='stock'; {HEARD}; choose end='office';
-            cut_line; drop_rule rule='stock'; wait seconds=2; scribble rule='stock';
-            new_file rules='stock'; heal_line; {HEARD}
+            cut_line; new_file; heal_line; {HEARD}; scribble rule='stock';
+            new_file rules='stock'; {HEARD}
             """
         )
 

@@ -71,7 +71,7 @@ from twisted_kvs.links.pause import PAUSE, Pause
 
 BATCH_WRITES = 100
 """A change of all shops goes in batches, so that other clients need not wait."""
-KNOWN_S = 5.0
+KNOWN_S = 60.0
 """For so long the first contacts of new shops share one reading of the records."""
 TRIES_MAX = 5
 RECENT_MAX = 64
@@ -168,8 +168,10 @@ class Registry:
         shop = await self.shop(token.sub)
         if shop is not None and _is_known(shop, token):
             return shop
+        # A running import writes records, but no new version.
+        age_s = KNOWN_S if shop == self._known.shops.get(token.sub) else 0.0
         return await shielded(
-            self.updating(lambda records: self._introduce(records, token), KNOWN_S)
+            self.updating(lambda records: self._introduce(records, token), age_s)
         )
 
     async def _introduce(self, records: Records, token: LinkToken) -> Shop:
