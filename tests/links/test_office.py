@@ -20,6 +20,7 @@ from twisted_kvs.links.calls.base import RuleCall
 from twisted_kvs.links.calls.ends import ANSWERS
 from twisted_kvs.links.calls.mirrors import (
     NAMES_MAX,
+    AddEarlier,
     Apply,
     AskRoom,
     Change,
@@ -63,6 +64,7 @@ PULL, PUSH, SEND, RECEIVE = RULES.rules()
 NO_RECORD = Stored([], "")
 HASH = Change("a", Raw(b'{"kind":"hash"}'), is_large=True)
 CALLS: list[tuple[RuleCall[Any], set[Rule]]] = [
+    (AddEarlier(PUSH, [], adds=True), set()),
     (Follow(PUSH), {PULL, PUSH, RECEIVE}),
     (ReadPart(PUSH, "", HASH), {PULL, PUSH}),
     (FindMissing(PUSH, "", ["a"]), {PULL, PUSH}),

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
 from twisted.internet.defer import ensureDeferred
 
 from tests.links import chain
-from tests.links.chain import Cluster
+from tests.links.chain import RULES, Cluster
+from tests.links.shops import NOW, status_report
 from tests.links.status_cases import StatusCase
 from tests.selection import slow
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import ConditionFailed
+from twisted_kvs.links.fleet.shops import Shop
+from twisted_kvs.links.status import joined, shown
 from twisted_kvs.web.link_api import Resume
 
 
@@ -66,6 +70,36 @@ class SharedFileTests(StatusCase):
         self.choose(self.second, [hold.id])
         self.advance(50)
         self.assertEqual([*self.office.contents("shop7:sale:")], [b"1"])
+
+    def test_two_runs_that_report_in_turn(self) -> None:
+        """Copies of one data directory are one cluster, and one of them holds."""
+        [live, held] = [
+            replace(status_report(held=is_held), cluster="c", run=run)
+            for is_held, run in ((False, "a"), (True, "b"))
+        ]
+        stored = None
+        for at, one in (0, live), (3, held), (13, held), (30, live), (33, held):
+            report = replace(one, run_s=at + 100 if one is live else at - 3)
+            stored = joined(stored, report, check="", now=NOW + at, at_office=True)
+            link = shown(
+                Shop("shop7").with_rules(RULES.rules(), {}),
+                stored,
+                check="",
+                now=NOW + at,
+            )
+            self.assertEqual(link.state, "held" if at else "live")
+            self.assertEqual(link.is_shared, at >= 30)
+
+    def test_a_partitioned_shop_is_named_but_not_held(self) -> None:
+        self.start(shop_nodes=2)
+        self.advance(10)
+        self.chain.everywhere = True
+        self.advance(20)
+        link = self.link(self.office)
+        self.assertEqual((link.state, link.is_shared), ("live", True))
+        self.chain.everywhere = False
+        self.advance(20)
+        self.assertFalse(self.link(self.office).is_shared)
 
     def test_failovers_are_no_second_shop(self) -> None:
         """All nodes of a shop report with one identity."""

@@ -18,7 +18,7 @@ from twisted_kvs.links.ends.backlogs import Backlogs
 from twisted_kvs.links.ends.mirrors import MirrorEnd
 from twisted_kvs.links.ends.store import LinkStore
 from twisted_kvs.links.shop.line.line import REFUSAL_S
-from twisted_kvs.web.link_api import Check
+from twisted_kvs.web.link_api import SomeLinks
 
 PULL, PUSH, SEND, RECEIVE = RULES.rules()
 HOUR_S = 3600
@@ -268,7 +268,7 @@ class CheckTests(StatusCase):
         self.advance(1)
         for count, end in enumerate((self.office, self.shop), 1):
             damage = LinkStore(self.shop.nodes()[0]).write(Write("price:1"))
-            for work in damage, end.links().check(Check(["shop7"])):
+            for work in damage, end.links().check(SomeLinks(["shop7"])):
                 self.chain.machines.wait(ensureDeferred(work), limit_s=5)
             asked_at = self.wall_s(end)
             self.assertEqual(self.link(end).state, "behind")

@@ -38,11 +38,11 @@ class Resume(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     holds: dict[str, list[str]]
     """For the name of each link, the ids of the holds to end."""
-    choice: Literal["continue", "fill"]
+    choice: Literal["continue", "fill", "take-back"]
 
 
-class Check(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of ``POST /kvs/links/check``."""
+class SomeLinks(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The body of ``POST /kvs/links/check`` and ``POST /kvs/links/count``."""
 
     links: list[str]
     """The names of some links; empty for all."""
@@ -58,6 +58,14 @@ class _GivenRule(Rule, frozen=True, forbid_unknown_fields=True):
 class _GivenRules(msgspec.Struct, frozen=True):
     add: list[_GivenRule] = []
     drop: list[_GivenRule] = []
+
+
+class Counting(msgspec.Struct, frozen=True, kw_only=True):
+    """The answer to ``POST /kvs/links/count``."""
+
+    result: Literal["success"] = "success"
+    id: str
+    """A hold has this in its ``counted_for`` when it has counted again."""
 
 
 class Identities(msgspec.Struct, frozen=True, kw_only=True):
@@ -98,7 +106,10 @@ class LinksApi(Protocol):
     async def resume(self, asked: Resume) -> None:
         """Store how an operator wants held links to go on; the shops then fetch it."""
 
-    async def check(self, asked: Check) -> None:
+    async def count(self, asked: SomeLinks) -> str:
+        """Store a request that held rules count again; return its id."""
+
+    async def check(self, asked: SomeLinks) -> None:
         """Store an operator's request for a check, which the shops then fetch."""
 
     async def change(self, asked: LinkChange) -> ChangedLinks:
@@ -178,12 +189,21 @@ class LinkApi:
         pending = ensureDeferred(self._links().resume(body))
         return pending.addCallback(lambda _: Answer(200, to_json(Success())))
 
+    @app.route("/kvs/links/count", methods=["POST"])
+    @answers(Kind.STATUS, Right.ADMIN)
+    def count_holds(self, request: HttpRequest) -> Deferred[Answer]:
+        """Let the held rules of links count again what each choice would do."""
+        parse_query(request.query)
+        body = _body(request, SomeLinks, "a list of links")
+        pending = ensureDeferred(self._links().count(body))
+        return pending.addCallback(lambda id_: Answer(200, to_json(Counting(id=id_))))
+
     @app.route("/kvs/links/check", methods=["POST"])
     @answers(Kind.STATUS, Right.ADMIN)
     def check_links(self, request: HttpRequest) -> Deferred[Answer]:
         """Let the mirrors of links compare their keys, and repair what differs."""
         parse_query(request.query)
-        body = _body(request, Check, "a list of links")
+        body = _body(request, SomeLinks, "a list of links")
         pending = ensureDeferred(self._links().check(body))
         return pending.addCallback(lambda _: Answer(200, to_json(Success())))
 

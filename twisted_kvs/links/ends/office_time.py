@@ -25,6 +25,7 @@ from msgspec.structs import replace
 
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.links.calls.mirrors import (
+    AddEarlier,
     Apply,
     Change,
     Page,
@@ -58,7 +59,7 @@ def moved(message: _Message, by_us: int) -> _Message:
         new = replace(new, write=write, items=items)
     elif isinstance(new, ReadPart | ReadItems):
         new = replace(new, change=moved(new.change, by_us))
-    elif isinstance(new, Apply | Update | Page | Part | States):
+    elif isinstance(new, AddEarlier | Apply | Update | Page | Part | States):
         new = replace(new, changes=[moved(one, by_us) for one in new.changes])
     elif isinstance(new, Publish):
         new = replace(new, patches=[moved(one, by_us) for one in new.patches])

@@ -2,14 +2,14 @@
 Stores what each end of a link keeps for operators.
 
 That is the link's last status ``Report``, the operators' choices for held rules, and
-their requests for a check of the mirrors.  All are stored as keys, so every node of the
-cluster can show them.
+their requests for a new count of these or for a check of the mirrors.  All are stored
+as keys, so every node of the cluster can show them.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Container, Mapping, Sequence
 from contextlib import suppress
 from typing import TypeVar
 
@@ -46,11 +46,12 @@ from twisted_kvs.links.status import (
 from .backlogs import Backlogs
 from .check_turns import CheckTurns
 from .pauses import with_pause
-from .store import Command, LinkStore, decoded, record_key, value_of
+from .store import IDENTITY, Command, LinkStore, decoded, record_key, value_of
 
+COUNT_TTL_S = 3600
+"""A request for a count ends, so that a later hold does not seem to be previewed."""
 LENGTHS_MAX = 100
 """How many lists have their length read in one reactor turn."""
-_IDENTITY = record_key("cluster", "")
 _T = TypeVar("_T")
 
 
@@ -91,13 +92,12 @@ class LinkReports:
         check, now = _check_id(shop, requests, report), self._wall_s()
         # Store a short report, because each survey reads the reports of all shops.
         short = report.shortened(REPORT_BYTES_MAX) if shop else report
-        stored = joined(old, short, check=check, now=now)
+        stored = joined(old, short, check=check, now=now, at_office=bool(shop))
         self._log_news(shop, old, stored)
         others = stored.other_clusters(now)
         choices, writes = await self._choices(shop), [_write(key, stored)]
-        live = {one.rule for one in report.rules if one.state == "live"}
         is_shared = others == "active" or report.is_shared
-        if obsolete := choices.keys() if is_shared else live & choices.keys():
+        if obsolete := choices.keys() if is_shared else _ended(choices, report):
             choices = {r: one for r, one in choices.items() if r not in obsolete}
             writes.append(_write(record_key("resume", shop), [*choices.items()]))
         # Answer even if writes are refused: the shop needs choices and access token.
@@ -113,10 +113,16 @@ class LinkReports:
             backlogs=await self._count(shop, stored),
             check=check if may_hear else "",
             others=others,
+            count=await self._count_request(shop, report),
             cluster=await self.identity(),
             pauses=[RulePause(rule, why) for rule, why in reasons.items() if why],
         )
         return answer if shop else replace(answer, last_reason=stored.latest_reason())
+
+    async def _count_request(self, shop: str, report: Report) -> str:
+        if not any(one.hold for one in report.rules):
+            return ""
+        return await self.value(record_key("count", shop), str) or ""
 
     async def _count(self, shop: str, stored: StoredReport) -> list[Backlog]:
         """Return the backlogs for the answer to a report."""
@@ -136,16 +142,16 @@ class LinkReports:
         The identity names the write of a key, not its value.  So another cluster that
         imports the key has another identity.
         """
-        read = await self.store.read(_IDENTITY)
+        read = await self.store.read(IDENTITY)
         if read.version and read.version.value:
             return etag([read.version.dot])
         with suppress(KVSError):
-            return await self.store.write(_write(_IDENTITY, self._new_id()))
+            return await self.store.write(_write(IDENTITY, self._new_id()))
         return ""
 
     async def identities(self) -> list[str]:
         """Return the identity, and those that other sides of a partition have had."""
-        return [etag([one.dot]) for one in await self.store.siblings(_IDENTITY)]
+        return [etag([one.dot]) for one in await self.store.siblings(IDENTITY)]
 
     def _log_news(self, shop: str, old: StoredReport | None, new: StoredReport) -> None:
         before = {one.rule: one.repaired for one in old.report.rules} if old else {}
@@ -162,7 +168,7 @@ class LinkReports:
         was_shared = old and old.other_clusters(new.at) == "active"
         if new.other_clusters(new.at) == "active" and not was_shared:
             self._log.warn(
-                "two shops use the link file of {shop}; see: kvs status", shop=shop
+                "two machines run the link of {shop}; see: kvs status", shop=shop
             )
 
     async def choose(
@@ -173,12 +179,28 @@ class LinkReports:
         choices |= {rule: (hold, choice) for rule, hold in holds.items()}
         await self.store.write(_write(record_key("resume", shop), [*choices.items()]))
 
+    async def takes_back(self, shop: str, rule: Rule) -> bool:
+        """Whether an operator has chosen here to take back the keys of a rule."""
+        _, choice = (await self._choices(shop)).get(rule, ("", ""))
+        return choice == "take-back"
+
     async def ask_for_check(self, shops: Sequence[str] | None = None) -> None:
         """Store a request for a check of some links, or of all."""
         keys = [CHECK] if shops is None else [_check_keys(one)[1] for one in shops]
-        writes = [_write(key, self._new_id()) for key in keys]
+        await self._request(keys)
+
+    async def ask_for_count(self, shops: Sequence[str]) -> str:
+        """Store a request that the held rules of links count again; return its id."""
+        return await self._request(
+            [record_key("count", one) for one in shops], COUNT_TTL_S
+        )
+
+    async def _request(self, keys: list[str], ttl_s: int = 0) -> str:
+        request = self._new_id()
+        writes = [replace(_write(key, request), ttl_s=ttl_s) for key in keys]
         for start in range(0, len(writes), WRITES_MAX):
             await self.store.write(*writes[start : start + WRITES_MAX])
+        return request
 
     async def last_reports(self) -> dict[str, Report]:
         """Return the last report of each shop."""
@@ -189,8 +211,14 @@ class LinkReports:
                 reports[key.removeprefix(prefix)] = stored.report
         return reports
 
-    async def survey(self, shops: Collection[Shop]) -> list[LinkStatus]:
-        """Return this cluster's own link, if it is a shop, and these shops' links."""
+    async def survey(
+        self, shops: Collection[Shop], streaming: Container[str] | None
+    ) -> list[LinkStatus]:
+        """
+        Return this cluster's own link, if it is a shop, and these shops' links.
+
+        :param streaming: the shops that have a stream open; None if that is unknown.
+        """
         links, settings = dict[str, LinkRules](), self.store.node.settings
         if (
             own := settings.link
@@ -211,7 +239,10 @@ class LinkReports:
             if stored and pause.restores:
                 stored = with_pause(stored, shop, pause)
             check = _check_id(shop, requests, stored.report) if stored else ""
-            statuses[shop] = status = shown(rules, stored, check=check, now=now)
+            lacks_stream = streaming is not None and shop not in streaming
+            statuses[shop] = status = shown(
+                rules, stored, check=check, now=now, lacks_stream=lacks_stream
+            )
             is_known = stored and not status.is_shared
             late[shop] = (
                 _late(status.rules, stored, shop) if stored and is_known else []
@@ -246,6 +277,16 @@ class LinkReports:
 
 def _write(key: str, value: object) -> Write:
     return Write(key, msgspec.json.encode(value))
+
+
+def _ended(choices: Mapping[Rule, tuple[str, Choice]], report: Report) -> set[Rule]:
+    """Return the rules that have gone on, or hold in another way than was chosen."""
+    return {
+        one.rule
+        for one in report.rules
+        if one.rule in choices
+        and (one.state == "live" or (one.hold and one.hold.id != choices[one.rule][0]))
+    }
 
 
 def _check_keys(shop: str) -> tuple[str, str]:

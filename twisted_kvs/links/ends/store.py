@@ -65,6 +65,8 @@ Command = tuple[int, Sequence[bytes]]
 """A database, and the words of a Redis command."""
 UNLIMITED = 2**53 - 1
 """The room of a cluster without a cap."""
+IDENTITY = f"{RECORDS}cluster:"
+"""The key whose write is the identity of this cluster."""
 
 
 class Record(NamedTuple, Generic[_T]):

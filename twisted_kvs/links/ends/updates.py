@@ -248,8 +248,9 @@ async def publish(end: MirrorEnd, call: Publish) -> bool | None:
     only_if = [record.condition]
     command = _on_key(b"RENAME", hidden, database_and_name(key)[1])
     if call.only_new and await end.store.etags([key]):
-        command = _on_key(b"DEL", hidden)
-    elif call.only_new:
+        await end.store.run(_on_key(b"DEL", hidden), only_if=tuple(only_if))
+        return False
+    if call.only_new:
         only_if.append(Write(key, None, (), checks_only=True))
     await end.store.run(command, only_if=tuple(only_if))
     return True if call.patches else None

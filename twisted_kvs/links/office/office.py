@@ -75,6 +75,7 @@ from twisted_kvs.web.api import Answer, Stream
 from twisted_kvs.web.link_api import GZIP
 
 from .call_shapes import check_shape
+from .presence import Heartbeats, Presence
 from .quotas import store_for
 from .registry import Registry
 
@@ -110,6 +111,7 @@ class Office:
         sign = auth_file.signatures if auth_file else unsigned
         self.registry = Registry(store, SetupIds(store.node.runtime.rng, sign))
         self.reports = LinkReports(store)
+        self.presence = Presence(store)
         self._calls = BoundedCounter(CALLS_MAX, "requests of shops at once")
         self._turn = TurnBudget(store.node.runtime.clock)
         """Shops have a budget of their own, so that other clients do not queue behind
@@ -141,7 +143,10 @@ class Office:
             await self._turn.wait_for_time()
             shop = await self.registry.shop_of(token)
             self._rule_counts[shop.name] = len(shop.rules())
-            call = _parse(gzip_messages.only_message(body), shop)
+            call = await self._parse(gzip_messages.only_message(body), shop)
+            if isinstance(call, Follow) and call.is_empty:
+                heartbeats = Heartbeats(self._store.node.runtime.clock)
+                return self._stream(token, shop, call, heartbeats)
             if isinstance(call, Follow):
                 pages = await self._end(shop, call).pages(call)
                 return self._stream(token, shop, call, pages)
@@ -182,6 +187,19 @@ class Office:
             counts[link.name] -= 1
             if not counts[link.name]:
                 del counts[link.name]
+
+    async def _parse(self, text: bytes, shop: Shop) -> Call[Any]:
+        """Return the call in a JSON text; raise unless the shop may make it."""
+        call = _parse_call_of(shop, text)
+        if not isinstance(call, RuleCall) or call.rule.kind in call.allowed:
+            return call
+        if isinstance(call, Follow) and call.is_empty:
+            return call
+        # While an operator takes its keys back, a pull runs like a push.
+        is_push = call.rule.kind == "pull" and "push" in call.allowed
+        if is_push and await self.reports.takes_back(shop.name, call.rule):
+            return call
+        raise Forbidden(f"the rule '{call.rule}' does not allow this call")
 
     def _end(self, shop: Shop, call: Call[Any]) -> LocalEnd:
         store = store_for(self._store, shop, call)
@@ -228,20 +246,22 @@ class Office:
         """Return the call in an upload, checked as if it had come whole."""
         uploads = UploadEnd(self._store, shop.name, run.rule)
         body = await uploads.take(run, self._upload_bytes)
-        call = _parse(gzip_messages.only_message(body), shop)
+        call = await self._parse(gzip_messages.only_message(body), shop)
         is_of_rule = isinstance(call, RuleCall) and call.rule == run.rule
         if not is_of_rule or isinstance(call, _NOT_UPLOADED):
             raise BadRequest("an upload must be a call of its rule, with one answer")
         return call
 
     async def _fetch_piece(self, shop: Shop, fetch: FetchPiece) -> Piece:
-        call = _parse(bytes(fetch.asked), shop)
+        call = await self._parse(bytes(fetch.asked), shop)
         if not (
             isinstance(call, RuleCall)
             and call.is_repeatable
             and call.rule == fetch.rule
         ):
             raise BadRequest("only a read of the same rule is answered in pieces")
+        if isinstance(call, Follow):
+            self.presence.heard(shop.name)  # The pieces take the place of a stream.
         if piece := self._long_answers.cached_piece(shop.name, fetch):
             return piece
         if isinstance(call, Follow):
@@ -261,7 +281,7 @@ class Office:
         return max(self._next_reconnect_at - now, 0.0)
 
     def _stream(
-        self, token: LinkToken, shop: Shop, call: Follow, pages: Pages
+        self, token: LinkToken, shop: Shop, call: Follow, pages: Pages | Heartbeats
     ) -> Stream:
         checked_version = None
 
@@ -282,7 +302,13 @@ class Office:
         for old in streams[: -2 * len(shop.rules())]:
             old.close()
         now = self._store.node.runtime.now
-        body = _FeedBody(read, pages.close, self._encoded_pages, streams, now, call)
+
+        def close() -> None:
+            pages.close()
+            self.presence.closed(shop.name)
+
+        self.presence.opened(shop.name)
+        body = _FeedBody(read, close, self._encoded_pages, streams, now, call)
         streams.append(body)
         return Stream(body, GZIP)
 
@@ -299,8 +325,8 @@ def _encode(answer: object, bytes_max: int) -> bytes | None:
     return encoded if len(encoded) <= bytes_max else None
 
 
-def _parse(text: bytes, shop: Shop) -> Call[Any]:
-    """Return the call in a JSON text; raise unless the shop's record allows it."""
+def _parse_call_of(shop: Shop, text: bytes) -> Call[Any]:
+    """Return the call in a JSON text; raise unless its rule is in force for a shop."""
     check_shape(text)
     call: Call[Any] = gzip_messages.decode(text, _CALLS)
     if isinstance(call, Report):
@@ -312,8 +338,6 @@ def _parse(text: bytes, shop: Shop) -> Call[Any]:
         raise refusal
     if isinstance(call, Accept) and shop.has_added_since(call.rule, call.added_by):
         raise Forbidden(f"the rule '{call.rule}' was dropped, and added again")
-    if call.rule.kind not in call.allowed:
-        raise Forbidden(f"the rule '{call.rule}' does not allow this call")
     return call
 
 
@@ -378,6 +402,6 @@ class _FeedBody:
         return _NOTICE
 
     def close(self) -> None:
-        self._close()
         if self in self._shop_streams:
             self._shop_streams.remove(self)
+            self._close()

@@ -48,9 +48,11 @@ from twisted_kvs.core.formats.protocol import LAST_RELEASE, PROTOCOL_MIN
 from twisted_kvs.core.keys.link_rules import Rule
 from twisted_kvs.core.release import RELEASE
 from twisted_kvs.links.calls.ends import ROLES, Closed, End, RequestTooLarge
+from twisted_kvs.links.calls.mirrors import origin_of
 from twisted_kvs.links.calls.reports import (
     REPORT_BYTES_MAX,
     REPORT_S,
+    STREAMS_PROTOCOL,
     TEXT_MAX,
     Backlog,
     Choice,
@@ -68,6 +70,7 @@ from twisted_kvs.links.fleet.shops import is_proving
 from twisted_kvs.links.status import OTHER_MACHINE, SHARED_FILE, WAITS_FOR_TURN
 
 from .clocks import Clocks
+from .empty_stream import EmptyStream
 from .line.line import REFUSAL_S, Line
 from .mirrors.mirror import Mirror
 from .queues import IDLE_S, Queue
@@ -80,10 +83,6 @@ BEHIND_S = 5.0
 """A rule is behind if its target has lacked something for so long."""
 HELD_OFFICE_REPORT_S, HELD_SHOP_REPORT_S = 10.0, 2.0
 """How often a held link asks head office, and the shop, for an operator's choice."""
-ASSESS_FACTOR = 100
-"""A held rule counts the keys that it would delete.  Before it counts again, it waits
-this many times as long as the last count took.  So a thousand held shops do not
-overload head office."""
 OUTDATED_OFFICE = (
     f"update all nodes of head office: a link needs {LAST_RELEASE} or later"
 )
@@ -139,6 +138,7 @@ class Link:
         self._answers: dict[End, Reported] = {}
         """The last answer of each end to a report."""
         self._line = Line(self.office, self.world, self._terms, self._sit_out)
+        self._stream = EmptyStream(self.office, self.world, self._sit_out)
         self._tasks: list[_Task] = []
         self._heard: tuple[str, Setup | None] | None = None
         """The id of the setup (rules and addresses) in the last report to head office,
@@ -187,6 +187,7 @@ class Link:
         self._replace_tasks()
         self.spawn(self._report_to(self.shop))
         self.spawn(self._report_to(self.office))
+        self.spawn(self._stream.keep_open(self._rule_without_stream))
         while True:
             await self.world.sleep(LINK_POLL_S)
             if heard := self._heard:
@@ -208,6 +209,15 @@ class Link:
 
     def _answer_of(self, end: End) -> Reported:
         return self._answers.get(end) or Reported()
+
+    def _rule_without_stream(self) -> Rule | None:
+        """Return a rule in force if none has a stream, and head office notes them."""
+        rules = self.follower.rules
+        if self._outage or self._answer_of(self.office).protocol < STREAMS_PROTOCOL:
+            return None
+        if not all(rule.starts_at_shop for rule in rules):
+            return None
+        return next((rule for rule in rules if not self._pause_reason(rule)), None)
 
     # Changing the rules.
 
@@ -289,6 +299,7 @@ class Link:
         await self._wait_for_line()
         while True:
             task.begin(world.now())
+            requests = self._requests()
             try:
                 await self._run_once(task)
             except (ConditionFailed, Closed):
@@ -298,17 +309,22 @@ class Link:
                 if isinstance(error, UNREACHABLE):
                     self._mark_unreachable(error)
             until = world.now() + task.wait_s(world.now(), self.report_s, world.rng)
-            had_choice, checks = transfer.hold_id in self._choices, dict(self._checks)
             was_paused = bool(self._pause_reason(transfer.rule))
             while self._outage or world.now() < until:
                 await world.sleep(world.rng.uniform(0, LINK_POLL_S))
-                is_new_choice = transfer.hold_id in self._choices and not had_choice
                 is_paused = bool(self._pause_reason(transfer.rule))
                 # An import that has paused the rule ends with a request for a check.
-                is_free = (was_paused and not is_paused) or checks != self._checks
-                if (is_new_choice or is_free) and not self._outage:
+                is_free = (was_paused and not is_paused) or requests != self._requests()
+                if is_free and not self._outage:
                     break
                 was_paused = is_paused
+
+    def _requests(self) -> object:
+        """Return what operators have asked for; a change ends the wait for a try."""
+        return dict(self._choices), dict(self._checks), self._counts_asked()
+
+    def _counts_asked(self) -> list[str]:
+        return sorted(one.count for one in self._answers.values() if one.count)
 
     def _pause_reason(self, rule: Rule) -> str:
         pauses = self._answer_of(self.office).pauses
@@ -320,7 +336,6 @@ class Link:
             self._outage = str(error)
             for task in self._tasks:  # Compare anew: head office may be replaced.
                 task.transfer.interrupt()
-                task.assess_at = 0
 
     async def _sit_out(self, error: KVSError) -> None:
         """Mark head office as unreachable, and wait until a report reaches it again."""
@@ -333,12 +348,16 @@ class Link:
         try:
             await transfer.run(self._choices)
         except WritesMissing:
-            began = world.now()
-            task.settle(began)
-            is_new = task.hold is None or task.hold.id != transfer.hold_id
-            if is_new or began >= task.assess_at:
-                task.set_hold(replace(await transfer.assess(), counted_at=self._time()))
-                task.assess_at = began + ASSESS_FACTOR * (world.now() - began)
+            task.settle(world.now())
+            transfer.set_resuming(False)
+            asked, hold = self._counts_asked(), task.hold
+            is_new = hold is None or not hold.id.startswith(transfer.hold_id)
+            is_asked = hold and not {*asked} <= {*hold.counted_for}
+            if is_new or is_asked or transfer.needs_count:
+                began, hold = self._time(), await transfer.count()
+                task.set_hold(
+                    replace(hold, counted_at=began, counted_for=asked, is_promise=True)
+                )
             raise
 
     # The status of a rule.
@@ -352,7 +371,7 @@ class Link:
         if state == "live":
             task.backlog = None
         others = self._answer_of(self.office).others
-        has_hold = transfer.hold_id not in self._choices and others != "active"
+        has_hold = not transfer.is_resuming and others != "active"
         # A queue learns the length of its list with each try.
         is_counted = transfer.waiting > 0 and not transfer.rule.is_mirror
         status = RuleStatus(
@@ -374,7 +393,7 @@ class Link:
         if self._outage:
             return "cut", self._outage
         reason = str(task.error or transfer.stuck_reason)
-        if task.hold and transfer.hold_id not in self._choices:
+        if task.hold and not transfer.is_resuming:
             held = {"active": SHARED_FILE, "recent": f"{reason}; {OTHER_MACHINE}"}
             return "held", held.get(others, reason)
         reason = self._pause_reason(transfer.rule) or reason
@@ -442,7 +461,7 @@ class Link:
         clocks = self._clocks.changes, self._clocks.settled_changes
         obstacle, addresses = self._setup_obstacle(), self.router.addresses
         setup = self.follower.setup_id, bool(obstacle), is_proving(obstacle), addresses
-        common = self._checks.get(end), clocks, setup
+        common = self._checks.get(end), clocks, setup, self._stream.is_open
         if end is self.office:  # Counts and texts can wait: a line may be metered.
             return common, [
                 (
@@ -499,7 +518,7 @@ class Link:
             with suppress(KVSError):  # The next answer repeats the identity.
                 await self.router.hear(answer.cluster, None)
         for transfer in [task.transfer for task in self._tasks]:
-            if transfer.hides_target and transfer.first_hold_id in self._choices:
+            if transfer.hides_target and transfer.first_choices(self._choices):
                 with suppress(KVSError):  # Do not wait for the line, as the rule does.
                     await self.follower.claim(transfer.rule)
         await self._keep_token(answer)
@@ -542,12 +561,17 @@ class Link:
             setup_id=setup_id,
             obstacle=self._setup_obstacle(),
             allow=self.follower.allowance.prefixes,
+            has_stream=not is_shop and self._has_stream(rules),
             addresses=self.router.addresses,
             ca_id=self.router.ca_id,
         ).moved_to(self.world.wall_s())
         if self.world.now() - self._report_refused_at > REFUSAL_S:
             self._report_bytes_max = REPORT_BYTES_MAX
         return report if is_shop else report.shortened(self._report_bytes_max)
+
+    def _has_stream(self, rules: list[RuleStatus]) -> bool:
+        streamed = [one.state for one in rules if not one.rule.starts_at_shop]
+        return self._stream.is_open or "live" in streamed
 
     def _hear(self, end: End, report: Report, answer: Reported) -> None:
         """
@@ -556,15 +580,18 @@ class Link:
         if end is self.shop and end not in self._answers:
             self._untold_reason = answer.last_reason
         self._answers[end] = answer
+        if end is self.shop:
+            self._terms.origin = origin_of(answer.cluster)
         self._choices.clear()
         # A choice could delete the keys of another cluster that uses the link's file.
         if self._answer_of(self.office).others == "none":
             for one in self._answers.values():
                 self._choices.update(one.choices)
         for transfer in (task.transfer for task in self._tasks):
-            is_of_shop = transfer.first_hold_id in self._answer_of(self.shop).choices
-            if transfer.hides_target and not is_of_shop:
-                self._choices.pop(transfer.first_hold_id, None)
+            for hold_id in transfer.first_choices(self._choices):
+                is_of_shop = hold_id in self._answer_of(self.shop).choices
+                if transfer.hides_target and not is_of_shop:
+                    del self._choices[hold_id]
         backlogs = {one.rule: one for one in answer.backlogs}
         for task in self._tasks:
             if (rule := task.transfer.rule).starts_at_shop == (end is self.shop):

@@ -279,7 +279,9 @@ class Queue(Transfer):
         oldest = [one.hex() for one in sent.digests] if repeats else []
         self._set_hold_id([f"sent {sent.id}", *(one.id for one in received), *oldest])
         if self.hold_id in choices:
+            self.set_resuming(True)
             return sent.id
+        self.ask_for_count()  # It costs a queue nothing.
         lost = sent.lost_after(sent.total + surplus)
         self._hold = Hold(self.hold_id, repeats=repeats, lost=lost)
         role = self.target_role if surplus < 0 else self.source_role
@@ -290,5 +292,5 @@ class Queue(Transfer):
             "of its nodes is away"
         )
 
-    async def assess(self) -> Hold:
+    async def _assess(self) -> Hold:
         return self._hold

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import NamedTuple
 
+from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.keys.link_rules import Rule
 from twisted_kvs.links.calls.ends import ROLES, End, Feed
 from twisted_kvs.links.calls.mirrors import Follow
@@ -44,10 +45,12 @@ class World(NamedTuple):
 
 @dataclass(eq=False)
 class Terms:
-    """The batch size, which all rules of a link share."""
+    """What all rules of a link share."""
 
     batch_bytes: int = 2**20
     """How many bytes of keys or elements, before compression, a batch should have."""
+    origin: str = ""
+    """The ``Progress.origin`` of the shop's cluster; empty while it has no identity."""
 
 
 @dataclass(eq=False)
@@ -75,8 +78,11 @@ class Transfer:
         """How often the transfer has made progress.  When it grows, the link stops
         reporting the last error."""
         self.hold_id = ""
-        """The id under which the rule waits for an operator if ``run`` raises
-        ``WritesMissing`` now."""
+        """How the id of the ``Hold`` begins if ``run`` raises ``WritesMissing`` now."""
+        self.needs_count = False
+        """Whether the last result of ``count`` may be outdated."""
+        self.is_resuming = False
+        """Whether the rule has taken a choice for its hold, and carries it out."""
         self.checkpoint = ""
         """For a mirror: the checkpoint of the source that the target has reached, apart
         from the ``waiting`` keys; empty until that is known."""
@@ -101,9 +107,27 @@ class Transfer:
         """
         raise NotImplementedError  # Mirror and Queue implement it.
 
-    async def assess(self) -> Hold:
+    async def count(self) -> Hold:
         """After ``WritesMissing``, count what going on would delete or repeat."""
+        self.needs_count = False
+        try:
+            return await self._assess()
+        except KVSError:
+            self.needs_count = True
+            raise
+
+    async def _assess(self) -> Hold:
         raise NotImplementedError  # Mirror and Queue implement it.
+
+    def ask_for_count(self) -> None:
+        self.needs_count = True
+
+    def set_resuming(self, is_resuming: bool) -> None:
+        self.is_resuming = is_resuming
+
+    def first_choices(self, choices: Iterable[str]) -> list[str]:
+        """Return the ids of the choices for the hold of a mirror without a record."""
+        return [one for one in choices if one.startswith(self.first_hold_id)]
 
     def set_hides_target(self, hides_target: bool) -> None:
         self.hides_target = hides_target
@@ -121,6 +145,7 @@ class Transfer:
         End a ``run`` that waits for changes, so that the next run compares the ends.
         """
         self.busy_since = -math.inf  # The rule is behind until that comparison.
+        self.needs_count = True
         if self._feed is not None:
             self._feed.close()
 

@@ -59,8 +59,6 @@ class Tries:
     hold: Hold | None = None
     """Set while the rule is held: an end has lost writes, so the rule waits for an
     operator.  It counts the keys or elements that going on would delete or repeat."""
-    assess_at: float = 0.0
-    """The earliest time at which ``Link`` counts them again."""
 
     def __post_init__(self) -> None:
         self._failures, self._failing_since = 0, 0.0

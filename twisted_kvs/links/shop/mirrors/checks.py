@@ -32,6 +32,7 @@ directly, without an import.  See ``docs/reference/links.md#checks``.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 
 from twisted_kvs.links.calls.checks import (
     CompareRanges,
@@ -51,8 +52,18 @@ repair."""
 class Check:
     """One walk through all keys of a mirror.  It survives errors of the link."""
 
-    def __init__(self, transfer: Transfer, wanted: WantedKeys) -> None:
-        self._transfer, self._wanted = transfer, wanted
+    def __init__(
+        self,
+        transfer: Transfer,
+        on_difference: Callable[[str, KeyDigest | None, KeyDigest | None], object],
+        on_large: Callable[[str], object],
+    ) -> None:
+        """
+        :param on_difference: gets a name, and its key at the source and at the target.
+        :param on_large: gets first the name of each value whose items were left out.
+        """
+        self._transfer = transfer
+        self._on_difference, self._on_large = on_difference, on_large
         self._after: str | None = ""
         """The place, a cursor in the order of the keys, where the next ranges begin;
         None after the last range."""
@@ -81,7 +92,7 @@ class Check:
                 first, _ = self._differing.pop()
             self._differing.append((first, last))
         for name in found.large:
-            self._wanted.add(name, Want(is_suspect=True))
+            self._on_large(name)
         self._after = places[-1] or None
 
     async def _compare_keys(self) -> None:
@@ -101,14 +112,22 @@ class Check:
         for key in source.keys:
             copy = only_at_target.pop(key.name, None)
             if copy is None or copy.digest != key.digest:
-                need = max(key.size - (copy.size if copy else 0), 0)
-                is_repair = not self._is_expiring(copy or key)
-                self._wanted.add(key.name, Want(need, key.size, is_repair))
+                self._on_difference(key.name, key, copy)
         for key in only_at_target.values():
-            self._wanted.add(key.name, Want(is_repair=not self._is_expiring(key)))
+            self._on_difference(key.name, None, key)
         self._differing.popleft()
         if source.last != last:
             self._differing.appendleft((source.last, last))
 
-    def _is_expiring(self, key: KeyDigest) -> bool:
-        return abs(key.expires / 1e6 - self._transfer.world.wall_s()) < EXPIRING_S
+
+def repairing(transfer: Transfer, wanted: WantedKeys) -> Check:
+    """Return a check that names the keys which the mirror must copy again."""
+
+    def want(name: str, key: KeyDigest | None, copy: KeyDigest | None) -> None:
+        expires = next(one.expires for one in (copy, key) if one)
+        is_repair = abs(expires / 1e6 - transfer.world.wall_s()) >= EXPIRING_S
+        size = key.size if key else 0
+        need = max(size - (copy.size if copy else 0), 0)
+        wanted.add(name, Want(need, size, is_repair))
+
+    return Check(transfer, want, lambda name: wanted.add(name, Want(is_suspect=True)))

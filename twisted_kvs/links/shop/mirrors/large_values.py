@@ -583,7 +583,8 @@ class LargeValues:
         call = Publish(
             transfer.rule, record.stored.etag, work.name, record.fills, patches
         )
-        return bool(await transfer.target.ask(call))
+        is_patched = await transfer.target.ask(call)
+        return bool(is_patched)
 
     async def _end_copy(self, work: _Work, copy: Copy, whole: list[Change]) -> None:
         """:param whole: the value, if it has only one part."""

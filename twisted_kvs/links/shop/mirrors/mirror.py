@@ -54,10 +54,12 @@ from twisted_kvs.links.calls.mirrors import (
 from twisted_kvs.links.calls.reports import Choice, Hold
 from twisted_kvs.links.shop.transfer import FRESH_S, Transfer
 
-from .checks import Check
+from .checks import Check, repairing
+from .choices import Choices
 from .large_values import LargeValues
 from .moments import Moments, size_of
 from .record import Found, MirrorRecord
+from .returns import Return
 from .wanted_keys import WantedKeys
 
 KEYS_MAX, BYTES_MAX, PAGES_MAX, GATHER_S = 499, 2**20, 16, 2.0
@@ -77,7 +79,6 @@ READ_S = 0.25
 if no other follows within this time."""
 CHECK_EVERY_S = 86400.0
 """A mirror checks itself up to a quarter sooner, so that shops drift apart."""
-EXAMPLES_MAX = 5
 _CHOOSE_IN_SHOP = "; its file does not allow this prefix, so choose in the shop"
 
 
@@ -115,6 +116,7 @@ class Mirror(Transfer):
         """When the feed was last read, and the time up to which the pages read so far
         have all changes of the source."""
         self._seen_at_source: set[str] = set()
+        self._choices = Choices(self, self._copy_back)
         self._reverse_mirror: Mirror | None = None
         self._check: Check | None = None
         self._checks_begun = self._checks_needed = 0
@@ -129,6 +131,10 @@ class Mirror(Transfer):
     def ask_for_check(self) -> None:
         self._doubt_target()
         self.interrupt()
+
+    def interrupt(self) -> None:
+        self._choices.close()
+        super().interrupt()
 
     def _doubt_target(self) -> None:
         self._checks_needed = self.checks_asked = self.checks_asked + 1
@@ -192,12 +198,11 @@ class Mirror(Transfer):
         """Return the record to continue from; an empty record copies all keys."""
         records = self._record.stored.records
         self._note_hold_id()
-        if choice := choices.get(self.hold_id):
-            if choice == "fill" and self.rule.starts_at_shop:
-                await self._fill_source()
-        elif len(records) == 1 and not self._must_copy_all:
+        if await self._choices.carry_out(choices, records):
+            return Progress()
+        if len(records) == 1 and not self._must_copy_all:
             return records[0]
-        elif records:
+        if records:
             # Copy all keys again: some are missing, or both sides of a partition have
             # written them, and CRDTs have added up.
             for record in records:
@@ -210,17 +215,17 @@ class Mirror(Transfer):
                 )
         return Progress()
 
-    async def _fill_source(self) -> None:
-        # Reuse the reverse mirror, so that an outage does not restart the fill.
-        self._reverse_mirror = self._reverse_mirror or Mirror(
-            self.rule, self.target, self.source, self.world, self.terms, fills=True
-        )
+    async def _copy_back(self, owner: Return) -> None:
+        # Reuse the reverse mirror, so that an outage does not restart the copy.
+        if (mirror := self._reverse_mirror) is None or mirror.target is not owner:
+            mirror = self._reverse_mirror = Mirror(
+                self.rule, self.target, owner, self.world, self.terms, fills=True
+            )
         try:
-            await self._reverse_mirror.run({})
+            await mirror.run({})
         except WritesMissing:
             self._reverse_mirror = None
             raise
-        self._reverse_mirror = None
 
     async def _names(self) -> AsyncIterator[list[str]]:
         cursor: str | None = ""
@@ -230,22 +235,8 @@ class Mirror(Transfer):
             if page.names:
                 yield page.names
 
-    async def assess(self) -> Hold:
-        if self.hides_target and self.hold_id == self.first_hold_id:
-            counts = [len(names) async for names in self._names()]
-            # The count is an upper bound, as the source is not asked.
-            return Hold(self.hold_id, deletes=sum(counts), is_for_shop=True)
-        count, deletes, examples = 0, 0, list[str]()
-        async for names in self._names():
-            missing = (await self.source.ask(FindMissing(self.rule, "", names))).names
-            count, deletes = count + len(names), deletes + len(missing)
-            examples += [self.rule.name + name[:200] for name in missing[:EXAMPLES_MAX]]
-        return Hold(
-            self.hold_id,
-            deletes=deletes,
-            replaces=count - deletes,
-            examples=examples[:EXAMPLES_MAX],
-        )
+    async def _assess(self) -> Hold:
+        return await self._choices.hold(self._record.stored.records)
 
     async def _step(self, feed: Moments) -> None:
         """Apply new changes, and do a little of each other work."""
@@ -415,7 +406,7 @@ class Mirror(Transfer):
                 # The check finds these keys again, and tries each once more.
                 self._checks_needed = self.checks_asked
             wanted.clear()
-            self._check, self._checks_begun = Check(self, wanted), self.checks_asked
+            self._check, self._checks_begun = repairing(self, wanted), self.checks_asked
         await self._check.step()
 
     async def _copy_wanted_keys(self) -> None:

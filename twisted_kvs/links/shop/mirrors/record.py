@@ -126,9 +126,12 @@ class MirrorRecord:
         return updated
 
     def _with_new_id(self, progress: Progress) -> Progress:
-        self._last_id = self._transfer.world.new_id()
+        transfer = self._transfer
+        is_pushed = transfer.rule.starts_at_shop and not self.fills
+        origin = f".{transfer.terms.origin}" * is_pushed
+        self._last_id = transfer.world.new_id() + origin
         return replace(progress, id=self._last_id, has_skipped=False)
 
     def _note_write(self, stored: Stored, progress: Progress) -> None:
-        self.stored, self.progress = stored, progress
+        self.stored, self.progress = Stored(stored.records, stored.etag), progress
         self.written_at = self.confirmed_at = self._transfer.world.now()
