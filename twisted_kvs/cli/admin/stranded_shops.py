@@ -39,6 +39,8 @@ def wait_for_shops(
     until, has_waited = now() + LEARNING_S, False
     resolve = cache(_resolve)
     while node in (status := read_status(client)).view:
+        if status.removed or status.joining:
+            return  # The balancer refuses, and says whom to ask.
         answer: Any = client.ask("GET", "/kvs/links")
         if not (
             shops := {s["name"]: s for s in answer["links"] if s["end"] == "office"}
