@@ -89,7 +89,7 @@ class LineTests(SynchronousTestCase):
 
     def test_sales_on_a_slow_line(self) -> None:
         """A backlog arrives, although the line needs minutes for it."""
-        play("slow_line kbit=64; add_to rule='sales' count=100 size=5000")
+        play("slow_line kbit=64;" + "add_to rule='sales' count=1 size=5000;" * 100)
 
     def test_a_large_price_on_a_slow_line(self) -> None:
         """Head office waits for a shop that reads its stream slowly."""
@@ -201,7 +201,7 @@ class StatusTests(SynchronousTestCase):
         """Head office does not claim that nothing waits."""
         play(
             """
-            write_keys rule='prices'; wait seconds=10; cut_line;
+            write_key rule='prices' name='a' kind='text'; wait seconds=10; cut_line;
             expire_key rule='prices' name='a'; forget_deletes rule='prices';
             wait seconds=30
             """

@@ -114,8 +114,8 @@ class LinkClients:
     def forget_deletes(self, shop: int, rule: str) -> None:
         """Delete so many other keys that the source forgets its earlier deletes."""
         flow = self._testbed.shop(shop).flows[rule]
-        self._run(flow, *[("SET", f"other:{n}", 1) for n in range(9)])
-        self._run(flow, *[("DEL", f"other:{n}") for n in range(9)])
+        self._run(flow, *[("SET", f"other:{n}", "x") for n in range(20)])
+        self._run(flow, *[("DEL", f"other:{n}") for n in range(20)])
         self._testbed.wait(5)
 
     @operation
@@ -183,7 +183,7 @@ class LinkClients:
             if target.is_whole() and (node := target.serving()):
                 flow.written_at[name] = flow.now
                 flow.tampered.add(name)
-                if target.transact(node, ("SET", prefix + name.decode(), 1)):
+                if target.transact(node, ("SET", prefix + name.decode(), name)):
                     flow.choice = flow.choice or "continue"
 
     def delete_junk(self, flow: MirrorFlow) -> None:

@@ -105,7 +105,7 @@ class LineFaults:
         testbed, branch = self._testbed, shop.branch
         shop.statuses.blind_until = math.inf
         branch.shops.append(twin := testbed.start_stranger(shop.end.machines.settings))
-        twin("SET", "sale:twin", 1)
+        twin("SET", "sale:twin", "twin")
         reasons = set[str]()
         for _ in range(60):
             testbed.wait(1)

@@ -29,7 +29,7 @@ from .clients import LinkClients
 from .lines import LineFaults
 from .operators import LinkOperators
 from .restores import Restores
-from .testbed import LinkedShop, LinkTestbed
+from .testbed import LOOK_S, LinkedShop, LinkTestbed
 
 SETTLE_S = 90
 """Longer than any backoff in a history, and shorter than the checks of an idle link."""
@@ -193,7 +193,7 @@ class LinkSimulation:
         limit_s = max(map(self._settle_s, testbed.shops))
         until, lacking = testbed.now + limit_s, "nothing has arrived"
         while lacking and testbed.now < until:
-            testbed.wait(1)
+            testbed.wait(1 if testbed.now < until - limit_s + 5 else LOOK_S / 2)
             for index in range(len(testbed.shops)):
                 self.operators.clear_the_way(index)
             lacking = "".join(map(self._lacking, testbed.shops))
