@@ -46,6 +46,8 @@ class MirrorFlow(Flow):
         """The keys that have got a TTL, or one for a field."""
         self.tampered: set[bytes] = set()
         """The keys that a client or an import has written at the target."""
+        self._older_at = -1.0
+        """When an end last had a node of the last release, which writes in parts."""
         self._had: dict[bytes, set[object]] = {}
         self._shown: dict[Process, dict[tuple[str, bytes], object]] = {}
         self._gone: set[tuple[str, bytes]] = set()
@@ -70,6 +72,8 @@ class MirrorFlow(Flow):
 
     def on_commit(self, end: MonitoredEnd, process: Process) -> None:
         """Look at a node of either end that has stored a write."""
+        if self.source.machines.speaks or self.target.machines.speaks:
+            self._older_at = self.now
         if end is self.source:
             for (_, name), value in self._read(end, process, self.sources).items():
                 self._had.setdefault(name, set()).add(value)
@@ -128,15 +132,15 @@ class MirrorFlow(Flow):
         excuse: Cause | Event | None = None
         if name in self.tampered:
             excuse = Event.STALE_NODE
-        elif len(self.target.names) > 1:
-            # Both sides of a partition may copy the key, and the copies then merge.
+        elif self.written_at[name] <= self._older_at:
+            excuse = Event.MEMBERSHIP_CHANGE
+        elif len(self.target.names) > 1 and isinstance(value, frozenset):
+            # Both sides of a partition may copy a collection, and the copies merge.
             since = self.written_at[name] - SETTLED_S
             excuse = self.target.fault(TWO_WINNERS, since=since)
         had = self._had.get(name, set())
         if name in self.expiring and isinstance(value, frozenset):
             had = {_without_edited(one) for one in had}
-        if isinstance(value, frozenset):
-            return  # MIXES
         what = (
             f"{process.name} shows a {name!r} that the source never had: {value!r:.300}"
         )
