@@ -285,8 +285,8 @@ class MirrorTests(SynchronousTestCase):
         """An old choice deletes no later key when a new file brings its rule back."""
         play(
             f"""
-            scribble rule='stock'; new_file rules='stock'; {HEARD}; choose end='office';
-            cut_line; new_file; heal_line; {HEARD}; scribble rule='stock';
+            scribble rule='stock'; new_file rules='stock'; {HEARD}; cut_line;
+            choose end='office'; new_file; heal_line; {HEARD}; scribble rule='stock';
             new_file rules='stock'; {HEARD}
             """
         )
@@ -295,7 +295,7 @@ class MirrorTests(SynchronousTestCase):
         """A dropped pull starts as a new mirror when a third file brings it back."""
         play(
             f"""
-            new_file rules='offers'; add_to rule='offers'; {HEARD}; new_file; {HEARD};
+            new_file rules='offers'; add_to rule='offers'; {HEARD}; new_file; settle;
             scribble rule='offers'; new_file rules='offers'; {HEARD}
             """
         )

@@ -33,6 +33,8 @@ from twisted_kvs.links.shop.service import LinkService
 from twisted_kvs.links.status import LinkStatus
 from twisted_kvs.node import Node
 from twisted_kvs.peers.sockets.tls import TlsServer
+from twisted_kvs.runtime.environment import Runtime
+from twisted_kvs.simulation.violation import Violation
 
 from .ends import End
 from .wire import Proxy, Request, Socket, Wire
@@ -139,13 +141,37 @@ class Branch:
         return next((one for one in found if one.name == self.rules.name), None)
 
 
+def without_spinning(now: Callable[[], float], end: End) -> Callable[[], float]:
+    """Return a clock that ends a loop which never waits; that would hang a history."""
+    last, reads = 0.0, 0
+
+    def read() -> float:
+        nonlocal last, reads
+        last, reads = now(), reads + 1 if now() == last else 0
+        if reads > 10_000:
+            violation = Violation("lines", "the link spins, and blocks its node")
+            end.machines.errors.append(violation)
+            raise violation
+        return last
+
+    return read
+
+
+class _LinkRuntime:
+    def __init__(self, runtime: Runtime, end: End) -> None:
+        self._runtime, self.now = runtime, without_spinning(runtime.now, end)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._runtime, name)
+
+
 class _AsPrimary:
     """A node whose link runs, whether it is the primary or not."""
 
     primary_order = SimpleNamespace(is_primary=True)
 
-    def __init__(self, node: Node) -> None:
-        self._node = node
+    def __init__(self, node: Node, end: End) -> None:
+        self._node, self.runtime = node, _LinkRuntime(node.runtime, end)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._node, name)
@@ -191,7 +217,7 @@ class WiredLine:
             report_s=REPORT_S,
             allow=branch.allow,
         )
-        as_primary: Any = _AsPrimary(node)
+        as_primary: Any = _AsPrimary(node, shop)
         self.service = LinkService(as_primary, file, lambda: False)
         self.service.clock = self
 
