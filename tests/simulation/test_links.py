@@ -89,7 +89,8 @@ class LineTests(SynchronousTestCase):
 
     def test_sales_on_a_slow_line(self) -> None:
         """A backlog arrives, although the line needs minutes for it."""
-        play("slow_line kbit=64;" + "add_to rule='sales' count=1 size=5000;" * 100)
+        sales = "add_to rule='sales' count=10 size=5000; wait seconds=0.4;"
+        play("slow_line kbit=64;" + sales * 10)
 
     def test_a_large_price_on_a_slow_line(self) -> None:
         """Head office waits for a shop that reads its stream slowly."""

@@ -107,10 +107,12 @@ _PARTS: dict[str, tuple[str, ...]] = {
     # Heavy parts.
     "Line": ("slow_line kbit=128|1000|100000 proxy=PROXY",),
     "Bulk": (
+        "; ".join(["Burst"] * 8),
         "add_to rule=MIRROR count=10|40 size=100|5000|12000",
         "add_to rule=MIRROR count=1|2 size=20000|150000",
         "add_to rule=QUEUE count=1 size=20000|150000",
     ),
+    "Burst": ("add_to rule=MIRROR count=10 size=5000; wait seconds=0.2|0.4",),
     "Fill": ("fill_collection rule=MIRROR kind=PAGED items=200|600 renames=BOOL",),
     "Edit": (
         "edit_item rule=MIRROR how='set'|'remove'|'expire' item=0|1|2|3",
