@@ -8,7 +8,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from tests.links.chain import ChainCase, Cluster
-from tests.links.histories.backups import Terminal
+from tests.links.terminal import Terminal
 from twisted_kvs.cli.commands.restore import import_
 from twisted_kvs.client import backup
 from twisted_kvs.links.calls.reports import Hold

@@ -8,9 +8,9 @@ from twisted.internet.defer import ensureDeferred
 
 from twisted_kvs.links.calls.reports import Route
 from twisted_kvs.links.status import LinkStatus
+from twisted_kvs.simulation.world.wire import Wire
 
 from .chain import ChainCase, Cluster
-from .wire import Wire
 
 OLD, NEW, OTHER = "office.test", "new.test", "other.test"
 

@@ -13,10 +13,10 @@ from twisted_kvs.links.calls.reports import Route
 from twisted_kvs.links.ends.reports import LinkReports
 from twisted_kvs.links.ends.sealed import SealedStore
 from twisted_kvs.links.ends.store import LinkStore
+from twisted_kvs.simulation.world.wire import Wire
 
 from .chain import RULES
 from .route_cases import NEW, OLD, OTHER, RouteCase
-from .wire import Wire
 
 IDENTITY = "~link:cluster:"
 

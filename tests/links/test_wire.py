@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 
 from tests.links.chain import ChainCase
-from tests.links.wire import Wire
+from twisted_kvs.simulation.world.wire import Wire
 
 ELEMENT = Random(0).randbytes(30_000)
 """No compression makes it smaller."""

@@ -89,8 +89,11 @@ class LineTests(SynchronousTestCase):
 
     def test_sales_on_a_slow_line(self) -> None:
         """A backlog arrives, although the line needs minutes for it."""
-        sales = "add_to rule='sales' count=10 size=5000; wait seconds=0.4;"
-        play("slow_line kbit=64;" + sales * 10)
+        rounds = (
+            f"add_to rule='sales' count={count} size=5000; wait seconds={seconds}"
+            for count, seconds in ((1, 0.02), (1, 0.02), (40, 1.5), (30, 0))
+        )
+        play("; ".join(["slow_line kbit=64", *rounds]))
 
     def test_a_large_price_on_a_slow_line(self) -> None:
         """Head office waits for a shop that reads its stream slowly."""

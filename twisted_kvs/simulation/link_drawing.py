@@ -107,12 +107,13 @@ _PARTS: dict[str, tuple[str, ...]] = {
     # Heavy parts.
     "Line": ("slow_line kbit=128|1000|100000 proxy=PROXY",),
     "Bulk": (
-        "; ".join(["Burst"] * 8),
+        "Drip; Drip; Burst; Burst",
         "add_to rule=MIRROR count=10|40 size=100|5000|12000",
         "add_to rule=MIRROR count=1|2 size=20000|150000",
         "add_to rule=QUEUE count=1 size=20000|150000",
     ),
-    "Burst": ("add_to rule=MIRROR count=10 size=5000; wait seconds=0.2|0.4",),
+    "Drip": ("add_to rule=MIRROR count=1 size=5000; wait seconds=0.02",),
+    "Burst": ("add_to rule=MIRROR count=20|40 size=5000; wait seconds=1.5|4",),
     "Fill": ("fill_collection rule=MIRROR kind=PAGED items=200|600 renames=BOOL",),
     "Edit": (
         "edit_item rule=MIRROR how='set'|'remove'|'expire' item=0|1|2|3",
@@ -187,6 +188,8 @@ HEAVY = (
     "copy_office; Move; Move?; Move?",
 )
 HEAVY_SHARE, TWO_SHOPS_SHARE = 0.3, 0.2
+NODES_MAX = 3
+"""A history of links is long, and its cost grows with the square of an end's nodes."""
 OPERATIONS_MAX = 10
 """How many operations of its own plan an end runs, at most."""
 _LINE_FAULTS = "cut_line", "flap", "lose_answer", "second_link"
@@ -260,14 +263,14 @@ def _draw_end(
     # A machine with groups has no links.
     unfit = {GROUPS.name, *[EVICTIONS.name] * is_heavy}
     plan = draw(rng.getrandbits(32), given, allowed)
-    while unfit.intersection(plan.modes):
+    while unfit.intersection(plan.modes) or plan.nodes > NODES_MAX:
         plan = draw(rng.getrandbits(32), given, allowed)
     history = [op for op in plan.history if op[0] not in _LEFT_OUT]
     if is_heavy:
         knobs = () if rng.random() < 0.5 else plan.knobs
         plan = replace(plan, settings="brisk", knobs=knobs)
         plan = replace(plan, page_items=rng.choice((0, 0, 16, 64)))
-    if SITES.name not in plan.modes and rng.random() < (0.7 if is_heavy else 0.45):
+    if SITES.name not in plan.modes and rng.random() < (0.8 if is_heavy else 0.5):
         plan = replace(plan, nodes=1, k=1)
         history = [op for op in history if op[0] in _FAULTS_OF_ONE]
     return replace(plan, faults=(), history=tuple(history))

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import inspect
 import io
-import os
 from contextlib import redirect_stderr, redirect_stdout
 
 import click
 
 from tests.links.chain import Chain, Cluster
-from twisted_kvs.cli.client_options import Incomplete
-from twisted_kvs.cli.commands.export import INCOMPLETE, export
 from twisted_kvs.cli.main import main
 from twisted_kvs.simulation.world import terminal
 
@@ -21,13 +18,6 @@ class Terminal(terminal.Terminal):
 
     def __init__(self, chain: Chain, cluster: Cluster) -> None:
         super().__init__(cluster)
-
-    def save_backup(self, path: str) -> None:
-        """Run ``kvs export``; take its backup also if a member does not answer."""
-        try:
-            self.run_command(export, "--allow-empty", "--output", path)
-        except Incomplete:
-            os.replace(path + INCOMPLETE, path)
 
     def run_command(self, command: click.Command, *words: str) -> None:
         """Run a command of ``kvs`` in simulated time, and drop its output."""
