@@ -89,11 +89,10 @@ class LineTests(SynchronousTestCase):
 
     def test_sales_on_a_slow_line(self) -> None:
         """A backlog arrives, although the line needs minutes for it."""
-        # A single sale fills the feed's buffer, on a page that is live when it is read.
-        single = [(1, 0.02)]
+        # The last of 37 sales is alone on a page, which is live when it is read ahead.
         rounds = (
             f"add_to rule='sales' count={count} size=5000; wait seconds={seconds}"
-            for count, seconds in (*single * 2, (34, 0.9), *single * 10, (30, 0))
+            for count, seconds in ((1, 0.02), (1, 0.02), (37, 1.5), (30, 0))
         )
         play("; ".join(["slow_line kbit=64", *rounds]))
 

@@ -107,13 +107,13 @@ _PARTS: dict[str, tuple[str, ...]] = {
     # Heavy parts.
     "Line": ("slow_line kbit=128|1000|100000 proxy=PROXY",),
     "Bulk": (
-        "; ".join(["Drip", "Drip", "Burst", *["Drip"] * 10, "Burst"]),
+        "Drip; Drip; Burst; Burst",
         "add_to rule=MIRROR count=10|40 size=100|5000|12000",
         "add_to rule=MIRROR count=1|2 size=20000|150000",
         "add_to rule=QUEUE count=1 size=20000|150000",
     ),
     "Drip": ("add_to rule=MIRROR count=1 size=5000; wait seconds=0.02",),
-    "Burst": ("add_to rule=MIRROR count=34 size=5000; wait seconds=0.9|4",),
+    "Burst": ("add_to rule=MIRROR count=19|30|37 size=5000; wait seconds=1.5",),
     "Fill": ("fill_collection rule=MIRROR kind=PAGED items=200|600 renames=BOOL",),
     "Edit": (
         "edit_item rule=MIRROR how='set'|'remove'|'expire' item=0|1|2|3",

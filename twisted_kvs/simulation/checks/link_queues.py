@@ -74,6 +74,9 @@ class QueueFlow(Flow):
 
     def on_restore(self, end: End) -> None:
         super().on_restore(end)
+        if end is self.source and self._whole_at < self.now - 0.1:
+            # A side of the target that lacks a batch cannot know that it has arrived.
+            self._may_repeat.update(self.pushed)
         if not self.is_fixed:  # No hold counts the elements of a dropped queue.
             self.may_be_lost += self.pushed
 
