@@ -9,7 +9,6 @@ from twisted.internet.defer import ensureDeferred
 
 from tests.links.chain import RULES, Chain
 from tests.links.status_cases import StatusCase
-from tests.links.wire import Wire
 from tests.selection import slow
 from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.links.calls.reports import Position, Reason
@@ -18,6 +17,7 @@ from twisted_kvs.links.ends.backlogs import Backlogs
 from twisted_kvs.links.ends.mirrors import MirrorEnd
 from twisted_kvs.links.ends.store import LinkStore
 from twisted_kvs.links.shop.line.line import REFUSAL_S
+from twisted_kvs.simulation.world.wire import Wire
 from twisted_kvs.web.link_api import SomeLinks
 
 PULL, PUSH, SEND, RECEIVE = RULES.rules()
