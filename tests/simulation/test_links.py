@@ -50,7 +50,7 @@ class DrawTests(SynchronousTestCase):
 
     def test_each_operation_is_drawn_and_can_be_pasted(self) -> None:
         names = set()
-        for seed in range(300):
+        for seed in range(600):
             history = draw_links(seed).history
             self.assertEqual(parse(spell(*history)), history)
             names |= {op[0] for op in history}
@@ -89,10 +89,10 @@ class LineTests(SynchronousTestCase):
 
     def test_sales_on_a_slow_line(self) -> None:
         """A backlog arrives, although the line needs minutes for it."""
-        # The last of 37 sales is alone on a page, which is live when it is read ahead.
+        # A single sale is read ahead as a live page, and waits behind 37 others.
         rounds = (
             f"add_to rule='sales' count={count} size=5000; wait seconds={seconds}"
-            for count, seconds in ((1, 0.02), (1, 0.02), (37, 1.5), (30, 0))
+            for count, seconds in ((1, 0.02), (1, 0.02), (37, 2.2), (1, 0.1), (25, 0))
         )
         play("; ".join(["slow_line kbit=64", *rounds]))
 
@@ -304,6 +304,14 @@ class MirrorTests(SynchronousTestCase):
             scribble rule='offers'; new_file rules='offers'; {HEARD}
             """
         )
+
+    def test_head_office_takes_back_its_prices(self) -> None:
+        """The shop loses none of them."""
+        simulation = play(
+            f"write_keys rule='prices'; {HEARD}; "
+            "restore_end end='office' choice='take-back'"
+        )
+        self.assertEqual(simulation.events["keys mirrored"], 6)
 
     def test_rules_that_the_file_does_not_allow(self) -> None:
         """No name leaves the shop, and no choice at head office deletes a key."""

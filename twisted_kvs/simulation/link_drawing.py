@@ -32,7 +32,7 @@ _WORDS = {
     "END": "'shop'|'office'",
     "BOOL": "False|True",
     "PROXY": "'none'|'tunnel'|'nginx'|'strict'",
-    "CHOICE": "'continue'|'fill'",
+    "CHOICE": "'continue'|'fill'|'take-back'",
 }
 """The values of arguments; one is drawn for each use."""
 _PARTS: dict[str, tuple[str, ...]] = {
@@ -107,13 +107,13 @@ _PARTS: dict[str, tuple[str, ...]] = {
     # Heavy parts.
     "Line": ("slow_line kbit=128|1000|100000 proxy=PROXY",),
     "Bulk": (
-        "Drip; Drip; Burst; Burst",
+        "Drip; Drip; Burst; Drip; Burst",
         "add_to rule=MIRROR count=10|40 size=100|5000|12000",
         "add_to rule=MIRROR count=1|2 size=20000|150000",
         "add_to rule=QUEUE count=1 size=20000|150000",
     ),
     "Drip": ("add_to rule=MIRROR count=1 size=5000; wait seconds=0.02",),
-    "Burst": ("add_to rule=MIRROR count=19|30|37 size=5000; wait seconds=1.5",),
+    "Burst": ("add_to rule=MIRROR count=25|37 size=5000; wait seconds=2.2",),
     "Fill": ("fill_collection rule=MIRROR kind=PAGED items=200|600 renames=BOOL",),
     "Edit": (
         "edit_item rule=MIRROR how='set'|'remove'|'expire' item=0|1|2|3",
@@ -143,6 +143,7 @@ _PARTS: dict[str, tuple[str, ...]] = {
         "run_unlinked name=NAME deletes=BOOL",
         "cut_line; Bulk; wait seconds=30",
         "twin_shop",
+        "run_unlinked name=NAME deletes=BOOL",
     ),
     "Move": (
         "set_addresses hosts='office'|'new'|'new'|'dead'|'copy'|'new+dead'|'copy+new'; "

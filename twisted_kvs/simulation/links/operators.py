@@ -6,6 +6,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
+from msgspec.structs import replace
+
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.link_changes import LinkChange
@@ -174,9 +176,15 @@ class LinkOperators:
         status, ids = self._status(own, at), dict[Choice, list[str]]()
         for one in status.rules if status else ():
             flows = [flow for flow in own.flows.values() if one.rule in flow.rules]
-            if one.hold and flows and flows[0].choice:
-                flows[0].on_choice(one.hold)
-                ids.setdefault(flows[0].choice, []).append(one.hold.id)
+            if one.hold and flows and (choice := flows[0].choice):
+                if choice == "take-back" and not one.hold.can_take_back:
+                    choice = "continue"
+                elif choice == "take-back" and at is not flows[0].source:
+                    continue  # Only the owner of the keys may take them back.
+                # The other choices keep the keys that only the target has.
+                deletes = one.hold.deletes if choice == "continue" else 0
+                flows[0].on_choice(replace(one.hold, deletes=deletes))
+                ids.setdefault(choice, []).append(one.hold.id)
             elif one.hold and one.rule in FORBIDDEN.values() and at is self._office:
                 ids.setdefault("continue", []).append(one.hold.id)
         for choice, holds in ids.items():
@@ -207,3 +215,5 @@ class LinkOperators:
         self.keep_setup(shop, self.keeps)
         if any(flow.choice for flow in own.flows.values()):
             self.choose(shop, "shop")
+        if own.flows["prices"].choice == "take-back":
+            self.choose(shop, "office")

@@ -101,6 +101,8 @@ class Restores:
             self._settle()
         disks, pushed = self._snapshots.pop(at, _Snapshot({}, {}))
         at.simulation.repair()
+        if choice == "take-back" and at is not self._testbed.office:
+            choice = "fill"
         self._goes_back(at, pushed, choice)
         at.kill_all(keep_disks=False)
         at.machines.disks.update(disks)
