@@ -97,6 +97,15 @@ class PreviewTests(ChoiceCase):
         self.assertEqual(self.holds_again(shown, "continue").deletes, 2)
         self.assertEqual(self.shop("MGET", "price:b", "price:new"), [b"1", b"2"])
 
+    def test_an_outage_does_not_replace_the_counts_of_a_preview(self) -> None:
+        shown = self.preview()
+        self.chain.cut_line()
+        self.office("DEL", "price:b")
+        self.advance(10)
+        self.chain.heal()
+        self.advance(40)
+        self.assertEqual(self.hold().id, shown.id)
+
     def test_a_choice_that_would_do_less_goes_on(self) -> None:
         shown = self.preview()
         self.office("SET", "price:new", 2)

@@ -63,12 +63,24 @@ class RestoreTests(ShopsCase):
 
     def test_empty_shop(self) -> None:
         """A new machine with the old file gets the sales from head office."""
+        office = self.office
+        self.shop.ask("INCRBY", "sale:tea", "5000")
+        until("the total arrives", lambda: office.ask("GET", "shop37:sale:tea"))
         self.shop.kill()
-        shop, sales = self.start_shop(self.link), self.office.strings("shop37:sale:")
-        self.office.wait_for("held", "push", "send", "receive")
-        self.office.kvs("link resume shop37 --fill")
-        self.office.wait_for("live")
-        self.assertEqual(shop.strings("sale:"), sales)
+        shop, sales = self.start_shop(self.link), office.strings("shop37:sale:")
+        shop.ask("INCR", "sale:tea")
+        office.wait_for("held", "push", "send", "receive")
+        self.assertIn("in 1 key it adds up", office.kvs("link resume"))
+        shop.ask("SET", "sale:old", "other")
+        again = office.kvs("link resume shop37 --fill", status=1)
+        self.assertIn(
+            "overwrites 1 key at head office (such as shop37:sale:old)", again
+        )
+        shop.ask("SET", "sale:old", "old")
+        office.kvs("link resume shop37 --fill")
+        office.wait_for("live")
+        self.assertEqual(office.ask("GET", "shop37:sale:tea"), "5001")
+        self.assertEqual(shop.strings("sale:").keys(), sales.keys())
         self.assert_works(shop)
 
     def test_office(self) -> None:
@@ -95,7 +107,7 @@ class RestoreTests(ShopsCase):
 
         def has_counted() -> bool:
             # Each queue notices the import by itself, and would hold again after an
-            # earlier choice.  The keys of a mirror are counted only after minutes.
+            # earlier choice.
             shown = office.kvs("link resume")
             orders = shown.count("1 element that may be lost at head office")
             jobs = shown.count("head office has sent 1 element, and the shop has got 2")
@@ -105,12 +117,17 @@ class RestoreTests(ShopsCase):
             self.assertEqual(shop.ask("GET", "price:new"), "new")
         until("the preview counts what the backup lacks", has_counted)
         self.assertIn("or --all", office.kvs("link resume --continue", status=2))
+        self.assertIn("one shop", office.kvs("link resume --take-back --all", status=2))
+        said = office.kvs("link resume shop37 --take-back")
+        self.assertIn("deletes none, and copies 1 key to head office", said)
+        until("the price is back", lambda: office.ask("GET", "price:new"))
         office.kvs("link resume --continue --all")
         for name, shop in shops.items():
             office.wait_for("live", name=name)
             self.assert_works(shop, name)
             self.assertEqual(shop.strings("price:"), office.strings("price:"))
             self.assertEqual(office.strings(f"{name}:sale:"), shop.strings("sale:"))
+            self.assertEqual(shop.ask("GET", "price:new"), "new")
 
     def test_import_that_breaks_off(self) -> None:
         """Both ends name the pause, until the operator gives the import up."""

@@ -26,7 +26,7 @@ def shop_lines(links: Sequence[Fields], now: float) -> Iterator[str]:
     """
     Yield a table of links, then why any of them is not live; for one link, its rules.
     """
-    heading = "NAME", "STATE", "LAG", "WAITING", "BYTES", "RELEASE", "SETUP"
+    heading = "NAME", "STATE", "LAG", "WAITING", "BYTES", "RELEASE", "SETUP", "CONTACT"
     yield aligned([heading, *(_row(link, now) for link in links)])
     yield ""
     if len(links) == 1:
@@ -49,6 +49,7 @@ def _row(link: Fields, now: float) -> Sequence[str]:
         size,
         one_line(link["release"]) or "-",
         link.get("setup") or "-",
+        link_table.ago(link["last_contact"], now),
     )
 
 

@@ -336,6 +336,7 @@ class Link:
             self._outage = str(error)
             for task in self._tasks:  # Compare anew: head office may be replaced.
                 task.transfer.interrupt()
+                task.doubt_counts()
 
     async def _sit_out(self, error: KVSError) -> None:
         """Mark head office as unreachable, and wait until a report reaches it again."""
@@ -604,6 +605,7 @@ class Link:
                 if is_later and not task.transfer.rule.is_mirror:
                     task.transfer.interrupt()  # An import may have lost elements.
                 task.transfer.ask_for_check()
+                task.doubt_counts()
                 task.checks_due = task.transfer.checks_asked
 
     def _notify(self, before: list[RuleStatus], after: list[RuleStatus]) -> None:

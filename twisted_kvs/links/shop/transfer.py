@@ -145,7 +145,6 @@ class Transfer:
         End a ``run`` that waits for changes, so that the next run compares the ends.
         """
         self.busy_since = -math.inf  # The rule is behind until that comparison.
-        self.needs_count = True
         if self._feed is not None:
             self._feed.close()
 

@@ -92,6 +92,12 @@ class Tries:
         """Keep a hold until the transfer makes progress."""
         self.hold, self._progress_count = hold, self.transfer.progress_count
 
+    def doubt_counts(self) -> None:
+        """Note that an end may have been restored or imported into."""
+        # Keep the counts of a preview: the next choice must not exceed them.
+        if not (self.hold and self.hold.counted_for):
+            self.transfer.ask_for_count()
+
     def fail(self, error: KVSError, now: float) -> None:
         """End a try with an error."""
         self.settle(now)
