@@ -213,7 +213,7 @@ class WholeNodeTests(HistoryCase):
         # Send each write in a message of its own, and demote soon, so that a short
         # history has interrupted transfers and many changes of roles.
         settings = Settings(delta_part_versions_max=1, fold_versions=1, demotion_s=3.5)
-        simulation = Simulation(settings, older=False, sites=None, **shape)
+        simulation = Simulation(settings, older=False, sites=None, beside=None, **shape)
         return simulation.run(history).events
 
     def test_partitions_and_failovers_interrupt_transfers(self) -> None:

@@ -50,7 +50,7 @@ class LinkClients:
         self._testbed.written_bytes += size
         end.own_bytes += size
         node = end.serving()
-        return node and end.transact(node, *commands)
+        return end.transact(node, *commands) if node else None
 
     def _write(
         self, flows: list[MirrorFlow], *writes: tuple[str, _Command], size: int = 0

@@ -181,8 +181,9 @@ class LinkOperators:
                     choice = "continue"
                 elif choice == "take-back" and at is not flows[0].source:
                     continue  # Only the owner of the keys may take them back.
-                # The other choices keep the keys that only the target has.
-                deletes = one.hold.deletes if choice == "continue" else 0
+                # Only a pushed mirror is filled; a pulled one then just continues.
+                keeps = choice == "fill" and one.rule.starts_at_shop
+                deletes = 0 if keeps or choice == "take-back" else one.hold.deletes
                 flows[0].on_choice(replace(one.hold, deletes=deletes))
                 ids.setdefault(choice, []).append(one.hold.id)
             elif one.hold and one.rule in FORBIDDEN.values() and at is self._office:

@@ -29,7 +29,7 @@ from .clients import LinkClients
 from .lines import LineFaults
 from .operators import LinkOperators
 from .restores import Restores
-from .testbed import LOOK_S, LinkedShop, LinkTestbed
+from .testbed import LOOK_S, LinkedShop, LinkTestbed, SimulatedEnd
 
 SETTLE_S = 90
 """Longer than any backoff in a history, and shorter than the checks of an idle link."""
@@ -131,7 +131,9 @@ class LinkSimulation:
         """Do what an operator must do so that each target takes its source's data."""
         ends = self.testbed.ends
         for flow in self.testbed.flows():
-            source, target = (ends[ends.index(e)] for e in (flow.source, flow.target))
+            source, target = flow.source, flow.target
+            assert isinstance(source, SimulatedEnd)
+            assert isinstance(target, SimulatedEnd)
             if isinstance(flow, MirrorFlow) and source.own_bytes > target.cap_bytes / 2:
                 self.clients.delete_junk(flow)
         for end in ends:
