@@ -224,7 +224,7 @@ class Registry:
         """
         Run a function that writes records; run it again if another node was faster.
 
-        :param age_s: how long ago the records may have been read for its first run.
+        :param age_s: how long ago the records may have been read whole.
         """
         has_to_wait = self._lock.locked
         async with self._lock:
@@ -238,8 +238,11 @@ class Registry:
                     self._known = await self.read()
                 with suppress(ConditionFailed):
                     return await update(self._known)
-                await self.store.read(SHOPS_VERSION, asks_all=True)  # Catch up.
-                age_s = 0.0
+                latest = await self.store.read(
+                    SHOPS_VERSION, asks_all=True
+                )  # Catch up.
+                if latest.etag == self._known.version:
+                    age_s = 0.0  # An import has replaced a record.
         raise Overloaded("other nodes keep changing the links; try again")
 
     async def write(self, records: Records, shops: Iterable[Shop]) -> None:
