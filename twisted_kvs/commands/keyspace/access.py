@@ -61,7 +61,7 @@ class Access(Struct, gc=False):
     _context: StepContext
     token: AccessToken | None
     """The client's access token; None allows all keys."""
-    is_owner: bool
+    _is_owner: bool
     """Whether the step may write the keys that only their owner may write."""
     needs_room: bool = False
     """
@@ -114,7 +114,7 @@ class Access(Struct, gc=False):
             return
         is_state = context.node.key_rules.owner.is_state
         for key, edit in edits.items():
-            if self.is_owner and is_state(head_of(key)):
+            if self._is_owner and is_state(head_of(key)):
                 continue
             growth += _size(key, edit)
             if key in earlier:
@@ -138,7 +138,7 @@ class Access(Struct, gc=False):
             self.token.check_right(right)
             self.token.check_key(key)
         rules = self._context.node.key_rules
-        is_guarded = rules.has_owned_keys and right == "write" and not self.is_owner
+        is_guarded = rules.has_owned_keys and right == "write" and not self._is_owner
         if is_guarded and (refusal := rules.owned.refusal(key)):
             raise refusal
         rule = rules.of(key)

@@ -13,6 +13,8 @@ from functools import partial
 from attrs import define
 from msgspec.structs import replace
 
+from twisted_kvs.cluster.protocol import CommonProtocol
+from twisted_kvs.commands.list_chunks import WHOLE_VALUES_PROTOCOL
 from twisted_kvs.commands.node_state.step_context import (
     NodeParts,
     PopRules,
@@ -57,6 +59,7 @@ class StepContexts:
     _long_steps: LongSteps
     _slow_scripts: SlowScripts
     _deletes: Deletes
+    _protocol: CommonProtocol
 
     def __attrs_post_init__(self) -> None:
         self._applied = applied_state(self._replica)
@@ -92,6 +95,8 @@ class StepContexts:
                 is_owner=request.options.owner.is_owner,
                 leaves_room=request.options.owner.leaves_room,
                 has_quota=request.options.owner.quota is not None,
+                writes_copies=request.options.owner.is_owner
+                and self._protocol.version >= WHOLE_VALUES_PROTOCOL,
                 pushes=_pushes_of(request),
             ),
             pops=PopRules(
