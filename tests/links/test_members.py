@@ -154,7 +154,9 @@ class RemovalTests(CommandsCase):
     def test_shop_has_missed_a_member(self) -> None:
         self.report("a", self.first, addresses=Addresses(tuple(self.urls[:2])))
         self.report("b", self.first, addresses=Addresses(tuple(self.urls)))
-        self.assertRegex(self.printed("link ls --outdated"), r"SETUP\na .* pending\n\n")
+        self.assertRegex(
+            self.printed("link ls --outdated"), r"^NAME.*\na .*pending.*\n\n"
+        )
 
     def test_command_waits_for_a_connected_shop(self) -> None:
         self.report("a", self.first, addresses=Addresses(tuple(self.urls[:1])))
