@@ -167,6 +167,8 @@ class LinkOperators:
         if status and status.setup == "differs":
             self.expect_return(own.flows.values(), may_hold=True)
             self.keeps = whose
+            if whose == "shop":
+                own.setups.added.clear()
             self._set([own], keep=whose)
 
     @operation
