@@ -107,6 +107,9 @@ def grouped(texts: Mapping[str, Iterable[str]]) -> Iterator[str]:
     for common, by_shop in [*groups.items()][: link_table.SHOWN_MAX]:
         first, *others = by_shop.values()
         text = first if all(one == first for one in others) else common
+        # An operator copies a command as it stands, and no shell expands ``SHOP``.
+        names = " ".join(by_shop) if len(by_shop) <= NAMES_MAX else "NAME..."
+        text = text.replace(f"kvs link set {SHOP} ", f"kvs link set {names} ")
         yield f"{shop_names([*by_shop])}: {one_line(text)}"
     if (hidden := len(groups) - link_table.SHOWN_MAX) > 0:
         yield f"and {counted(hidden, 'more line')}; --json has all"
