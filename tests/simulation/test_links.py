@@ -281,7 +281,8 @@ class MirrorTests(SynchronousTestCase):
             f"""
             add_rule rule='stock'; {HEARD}; drop_rule rule='stock'; {HEARD};
             scribble rule='stock'; add_rule rule='stock'; {HEARD}; choose end='office';
-            cut_line; drop_rule rule='stock'; wait seconds=2; scribble rule='stock';
+            cut_line; drop_rule rule='stock'; wait seconds=2;
+            scribble rule='stock' anew=True;
             add_rule rule='stock'; heal_line; wait seconds=20
             """
         )
@@ -290,9 +291,10 @@ class MirrorTests(SynchronousTestCase):
         """An old choice deletes no later key when a new file brings its rule back."""
         play(
             f"""
-            scribble rule='stock'; new_file rules='stock'; {HEARD}; cut_line;
-            choose end='office'; new_file; heal_line; {HEARD}; scribble rule='stock';
-            new_file rules='stock'; {HEARD}
+            scribble rule='stock'; new_file rules='stock'; {HEARD};
+            cut_line silently=True; choose end='office'; new_file; heal_line; {HEARD};
+            scribble rule='stock' anew=True;
+            new_file rules='stock'; wait seconds=20
             """
         )
 

@@ -97,7 +97,7 @@ _PARTS: dict[str, tuple[str, ...]] = {
         "set_quota kb=0|1|50",
     ),
     "First": ("Trade", "cut_line; Pause; add_rule rule=RULE renamed=BOOL for_all=True"),
-    "Scribble": ("scribble rule='offers'; scribble rule='stock'",),
+    "Scribble": ("scribble rule='offers'; scribble rule='stock' anew=BOOL",),
     "Sequel": ("Feed", "Write", "Scribble", "Choose", "Choose"),
     "Turn": ("Fault?; Feed; Moment; Fault?; Change; Pause; Sequel",),
     "Again": (

@@ -174,16 +174,25 @@ class LinkClients:
         return is_heard and is_stopped() and testbed.office.is_whole() and is_stopped()
 
     @operation
-    def scribble(self, shop: int, rule: str) -> None:
-        """A client of a mirror's target tries to write a key under the prefix."""
+    def scribble(self, shop: int, rule: str, anew: bool = False) -> None:
+        """
+        A client of a mirror's target tries to write a key under the prefix.
+
+        :param anew: whether it deletes its earlier keys, so that their number stays.
+        """
         flow = self._mirrors(shop, rule)[0]
         target, name = flow.target, b"client%d" % next(self._testbed.numbers)
         assert isinstance(target, SimulatedEnd)
+        old = [one for one in flow.written_at if anew and one.startswith(b"client")]
+        flow.deleted.update(old)
         for prefix in dict.fromkeys(flow.targets):
+            deletes = [("DEL", prefix + one.decode()) for one in old]
             if target.is_whole() and (node := target.serving()):
                 flow.written_at[name] = flow.now
                 flow.tampered.add(name)
-                if target.transact(node, ("SET", prefix + name.decode(), name)):
+                if target.transact(
+                    node, *deletes, ("SET", prefix + name.decode(), name)
+                ):
                     flow.choice = flow.choice or "continue"
 
     def delete_junk(self, flow: MirrorFlow) -> None:
