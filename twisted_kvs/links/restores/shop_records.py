@@ -20,6 +20,8 @@ from contextlib import suppress
 
 import msgspec
 
+from twisted_kvs.links.fleet.shops import Shop
+
 
 class _Record(msgspec.Struct):
     """The fields of ``links.fleet.shops.Shop`` that a restore needs."""
@@ -43,7 +45,8 @@ def restored_record(stored: bytes | None, saved: bytes | None) -> bytes | None:
         return None
     if (theirs.issued, theirs.changed_at) >= (ours.issued, ours.changed_at):
         return saved
-    if ours.changed_at or theirs.state == "removed":
+    # Anything but a shop's record would make the stored one unreadable.
+    if ours.changed_at or theirs.state == "removed" or not _is_shop(saved):
         return None
     # No operator has changed the stored record: a shop with a newer file has created
     # it.  A new file ends no change, so take the quota and the pause from the backup.
@@ -52,6 +55,12 @@ def restored_record(stored: bytes | None, saved: bytes | None) -> bytes | None:
     fields = msgspec.json.decode(stored) | {k: one for k, one in kept.items() if one}
     restored = msgspec.json.decode(saved or b"") | {"restored": None}
     return msgspec.json.encode(fields | {"restored": restored})
+
+
+def _is_shop(value: bytes | None) -> bool:
+    with suppress(msgspec.DecodeError):
+        return bool(msgspec.json.decode(value or b"", type=Shop).name)
+    return False
 
 
 def _decoded(value: bytes | None) -> _Record | None:
