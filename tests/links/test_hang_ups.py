@@ -6,6 +6,8 @@ from tests.links import chain
 from tests.links.status_cases import StatusCase
 from twisted_kvs.core.keys.link_rules import LinkRules
 from twisted_kvs.links.calls.reports import REPORT_S
+from twisted_kvs.simulation.world import wired_line
+from twisted_kvs.simulation.world.wire import Wire
 
 SENDS = LinkRules("shop7", send=("orders",))
 
@@ -49,6 +51,22 @@ class HangUpTests(StatusCase):
         self.chain.stop_link(self.shop.nodes()[0])
         self.chain.reach("live", end=self.office)
         self.cut_and_heal()
+
+    def test_a_shop_whose_only_stream_is_held(self) -> None:
+        self.patch(wired_line, "REPORT_S", REPORT_S)
+        rules = LinkRules("shop7", pull=("price:",), send=("orders",))
+        self.start(rules, wire=Wire())
+        self.office("SET", "price:a", 1)
+        self.advance(3)
+        self.office.restore()
+        self.chain.reach("held", end=self.office)
+        for _ in range(30):
+            self.advance(1)
+            self.assertEqual(self.link(self.office).state, "held")
+        self.chain.cut_line()
+        self.advance(11)
+        for end in self.shop, self.office:
+            self.assertEqual(self.link(end).state, "cut")
 
     def test_a_stream_that_moves_to_another_node_is_no_cut(self) -> None:
         """A check opens the streams anew, and a balancer chooses another node."""

@@ -215,7 +215,8 @@ class Link:
         rules = self.follower.rules
         if self._outage or self._answer_of(self.office).protocol < STREAMS_PROTOCOL:
             return None
-        if not all(rule.starts_at_shop for rule in rules):
+        held = {task.transfer.rule for task in self._tasks if task.hold}
+        if not all(rule.starts_at_shop or rule in held for rule in rules):
             return None
         return next((rule for rule in rules if not self._pause_reason(rule)), None)
 
