@@ -11,6 +11,7 @@ from tests.links.mirror_cases import fill_hash, write_each_type, write_many
 from tests.selection import slow
 from twisted_kvs.core.errors import BadRequest, Forbidden
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
+from twisted_kvs.links.calls.checks import ListDigests
 from twisted_kvs.links.calls.mirrors import Load
 from twisted_kvs.links.calls.reports import Choice, Hold
 from twisted_kvs.web.link_api import Resume, SomeLinks
@@ -137,6 +138,16 @@ class PreviewTests(ChoiceCase):
         self.assertGreater(self.hold().deletes, 10)
         self.assertEqual(self.shop("GET", "price:b"), b"1")
 
+    def test_an_open_choice_does_not_cover_a_restore_between_two_reports(self) -> None:
+        shown = self.preview()
+        self.office("SET", "price:b", 3)
+        again = self.holds_again(shown, "continue")
+        self.office.restore()
+        self.advance(5)
+        self.choose(again, "continue", self.shop)
+        self.advance(40)
+        self.assertEqual(self.shop("GET", "price:b"), b"1")
+
     def test_newer_prices_return(self) -> None:
         self.office("HSET", "price:all", "f7", "older")
         self.office("SET", "price:later", 3)
@@ -233,6 +244,18 @@ class FillTests(ChoiceCase):
         self.go_on("fill")
         self.assertEqual(self.shop("GET", "sale:tea"), b"4001")
 
+    def test_a_former_machine_adds_nothing(self) -> None:
+        for total in b"5001", b"5002":
+            self.replace_shop()
+            self.shop("INCR", "sale:tea")
+            self.go_on("fill")
+            self.assertEqual(self.shop("GET", "sale:tea"), total)
+        self.replace_shop(self.disks)
+        hold = self.preview()
+        self.assertEqual((hold.replaced_examples, hold.adds), (["sale:tea"], 0))
+        self.go_on("fill")
+        self.assertEqual(self.shop("GET", "sale:tea"), b"4000")
+
     def test_a_restored_shop_takes_its_total_back(self) -> None:
         self.replace_shop(self.disks)
         self.go_on("take-back")
@@ -290,3 +313,75 @@ class FillTests(ChoiceCase):
         self.advance(40)
         self.go_on("fill")
         self.assertEqual(self.shop("GET", "sale:tea"), b"5001")
+
+    def test_a_large_total_is_added_across_a_cut(self) -> None:
+        fields = [f"f{n}" for n in range(0, 12_000, 500)]
+        fill_hash(self.shop, "sale:large", 12_000, "7")
+        self.replace_shop()
+        for field in fields:
+            self.shop("HINCRBY", "sale:large", field, 1)
+        self.choose(self.preview(), "fill")
+        while self.shop("HLEN", "sale:large") == len(fields):
+            self.advance(0.005)
+        self.chain.cut_line()
+        self.advance(5)
+        self.chain.heal()
+        self.chain.reach("live", limit_s=120)
+        totals = self.office("HMGET", "shop7:sale:large", *fields)
+        self.assertEqual(totals, [b"8"] * len(fields))
+
+
+@slow
+class LongChoiceTests(ChoiceCase):
+    """Head office is restored, and lacks 6,000 prices."""
+
+    def setUp(self) -> None:
+        self.start(MIRRORS, office_nodes=3)
+        write_many(self.office, "price:a", 100)
+        self.advance(3)
+        disks = self.office.snapshot()
+        write_many(self.office, "price:b", 6000)
+        self.advance(3)
+        self.chain.reach("live")
+        self.office.restore(disks)
+        self.advance(20)
+
+    def prices(self, end: Cluster) -> int:
+        return len(end("KEYS", "price:*"))
+
+    def test_a_count_outlasts_cuts(self) -> None:
+        hold = self.preview()
+        self.chain.delay_s = 1
+        self.chain.cut_repeatedly(up_s=10, down_s=1)
+        self.choose(hold, "continue")
+        self.advance(200)
+        self.assertLess(self.prices(self.shop), 6100)
+
+    def test_a_restore_during_the_count_of_a_choice(self) -> None:
+        self.choose(self.preview(), "continue", self.shop)
+        self.chain.delay_s, calls = 1, self.chain.lines[self.shop.nodes()[0]].calls
+        calls.clear()
+        while sum(isinstance(one, ListDigests) for one in calls) < 4:
+            self.advance(0.1)
+        self.chain.cut_line()
+        self.office.restore()
+        self.advance(10)
+        self.chain.delay_s = 0.005
+        self.chain.heal()
+        self.advance(60)
+        self.assertEqual((self.hold().deletes, self.prices(self.shop)), (6100, 6100))
+
+    def test_a_node_dies_with_keys_that_were_taken_back(self) -> None:
+        self.choose(self.preview(), "take-back")
+        self.chain.delay_s = 1
+        first, *others = self.office.nodes()
+        while not self.office("EXISTS", "price:b00000"):
+            self.advance(0.1)
+        self.office.kill(*others)
+        while not self.office("EXISTS", "price:b02000"):
+            self.advance(0.1)
+        self.assertLess(self.prices(self.office), 6100)
+        self.office.kill(first, keep_disk=False)
+        self.office.start()
+        self.advance(90)
+        self.assertEqual(self.prices(self.shop), 6100)

@@ -167,7 +167,15 @@ class Link:
         follower = self.follower
         added_by, claim = follower.added_by(rule), partial(follower.claim, rule)
         ends, world = self._ends(rule), self.world._replace(wall_s=self._office_s)
-        return Mirror(rule, *ends, world, self._terms, added_by, claim=claim)
+        return Mirror(
+            rule,
+            *ends,
+            world,
+            self._terms,
+            added_by,
+            claim=claim,
+            sit_out=self._sit_out,
+        )
 
     def _queue(self, rule: Rule, dropped: Iterable[Rule] = ()) -> Queue:
         """:param dropped: the dropped queues with the same source."""

@@ -50,7 +50,7 @@ class Terms:
     batch_bytes: int = 2**20
     """How many bytes of keys or elements, before compression, a batch should have."""
     origin: str = ""
-    """The ``Progress.origin`` of the shop's cluster; empty while it has no identity."""
+    """The shop's cluster, for ``Progress.origins``; empty while it has no identity."""
 
 
 @dataclass(eq=False)

@@ -16,7 +16,8 @@ lost anything.
 The owner of the keys may change them all the time, and then no choice would ever pass.
 So after a choice has failed in this way, the hold is open: its preview says that the
 next choice includes the owner's further changes.  An outage or an import closes it
-again, because an end may have been restored meanwhile.
+again, because an end may have been restored meanwhile.  So does a source that has lost
+writes since then: a restore can fit between two reports.
 
 ``Mirror`` calls ``hold`` for the preview, and ``carry_out`` before each run.
 ``returns.py`` copies keys back to their owner.  This module does no I/O.
@@ -27,16 +28,18 @@ The cases are in ``tests/links/test_choices.py``.  See
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Container, Mapping
 from contextlib import suppress
 from typing import NamedTuple
 
+from twisted_kvs.core.errors import KVSError, WritesMissing
 from twisted_kvs.links.calls.mirrors import ListNames, Progress
 from twisted_kvs.links.calls.reports import Choice, Hold
 from twisted_kvs.links.shop.transfer import Transfer
 
 from .differences import EXAMPLES_MAX, Differences, differences_of
 from .returns import Fill, Return, TakeBack, Totals
+from .steady_ends import SteadyEnd, confirm, present
 
 
 class Counts(NamedTuple):
@@ -62,21 +65,28 @@ class Choices:
     """The hold of one mirror, and the choice that ends it."""
 
     def __init__(
-        self, mirror: Transfer, copy_back: Callable[[Return], Awaitable[None]]
+        self,
+        mirror: Transfer,
+        copy_back: Callable[[Return], Awaitable[None]],
+        sit_out: Callable[[KVSError], Awaitable[None]],
     ) -> None:
         """:param copy_back: runs a mirror from the target to the source, once."""
         self._mirror, self._copy_back = mirror, copy_back
+        ends = SteadyEnd(mirror.source, sit_out), SteadyEnd(mirror.target, sit_out)
+        self._steady = Transfer(mirror.rule, *ends, mirror.world, mirror.terms)
         self._counts: Counts | None = None
         self._differences = Differences()
         self._opening = ""
         """A random part of the hold's id while the hold is open."""
+        self._opened_at = ""
+        """The source's checkpoint at the first count of the open hold."""
         self._accepted: tuple[str, Choice] | None = None
         self._return: Return | None = None
         """The copy back to the owner; an outage does not restart it."""
 
     def close(self) -> None:
         """Forget the counts, since an end may have been restored."""
-        self._counts, self._opening = None, ""
+        self._counts, self._opening, self._opened_at = None, "", ""
 
     async def hold(self, records: list[Progress]) -> Hold:
         """Count what going on would do."""
@@ -108,9 +118,15 @@ class Choices:
         if self._is_hidden:  # The source must not be asked, so this is an upper bound.
             self._counts, self._differences = Counts(await self._keys()), Differences()
             return self._counts
-        found = await differences_of(mirror)
-        names = found.other_values
-        added = await Totals(mirror, records).added([*names.kept], adds=False)
+        steady, checks = self._steady, None
+        while checks != mirror.checks_asked:  # An import ends with such a request.
+            checks, began = mirror.checks_asked, await present(steady)
+            found = await differences_of(steady)
+            names = found.other_values
+            added = await Totals(steady, records).added([*names.kept], adds=False)
+            await confirm(steady, began)
+        if self._opening:
+            self._opened_at = self._opened_at or began
         self._counts = Counts(found.only_at_target, names.count, len(added))
         # The examples of overwritten keys are those that no choice can keep.
         names.kept = dict.fromkeys(sorted(names.kept, key=added.__contains__))
@@ -120,7 +136,7 @@ class Choices:
     async def _keys(self) -> int:
         count, cursor = 0, ""
         while True:
-            page = await self._mirror.target.ask(ListNames(self._mirror.rule, cursor))
+            page = await self._steady.target.ask(ListNames(self._mirror.rule, cursor))
             count += len(page.names)
             if page.next is None:
                 return count
@@ -131,13 +147,14 @@ class Choices:
     ) -> bool:
         """Return whether a choice lets the mirror make its target equal."""
         mirror = self._mirror
-        for hold_id in [one for one in choices if one.startswith(mirror.hold_id)]:
-            choice = choices[hold_id]
+        for hold_id, choice in [*choices.items()]:
+            if not hold_id.startswith(mirror.hold_id):
+                continue
             if choice == "fill" and not mirror.rule.starts_at_shop:
                 choice = "continue"
             if choice == "take-back" and not records:
                 continue
-            if await self._carry_out(hold_id, choice, records):
+            if await self._carry_out(hold_id, choice, records, choices):
                 return True
             self._opening = self._opening or mirror.world.new_id()[:8]
             mirror.set_resuming(False)
@@ -146,15 +163,20 @@ class Choices:
         return False
 
     async def _carry_out(
-        self, hold_id: str, choice: Choice, records: list[Progress]
+        self,
+        hold_id: str,
+        choice: Choice,
+        records: list[Progress],
+        in_force: Container[str],
     ) -> bool:
         mirror, (shown, opening) = self._mirror, _promise_of(hold_id)
-        is_open = bool(opening) and opening == self._opening
+        is_open = await self._is_open(opening)
         if self._accepted != (hold_id, choice) or not self._return:
             if not (is_open or shown.covers(self._counts or shown, choice)):
                 return False
             counts = await self._count(records)
-            if not (is_open or shown.covers(counts, choice)):
+            is_open = await self._is_open(opening)  # The count may have taken long.
+            if hold_id not in in_force or not (is_open or shown.covers(counts, choice)):
                 return False
             self._accepted = hold_id, choice
             self._return = self._return_for(choice, records)
@@ -170,9 +192,18 @@ class Choices:
             return False
         return True
 
+    async def _is_open(self, opening: str) -> bool:
+        """Whether the hold is still open with this part of its id."""
+        if opening and opening == self._opening:
+            try:
+                await confirm(self._steady, self._opened_at)
+            except WritesMissing:
+                self.close()
+        return bool(opening) and opening == self._opening
+
     def _return_for(self, choice: Choice, records: list[Progress]) -> Return | None:
         if choice == "fill":
-            return Fill(self._mirror, Totals(self._mirror, records))
+            return Fill(self._steady, Totals(self._steady, records))
         if choice == "take-back":
             return TakeBack(self._mirror, self._differences.other_values)
         return None

@@ -42,7 +42,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from twisted_kvs.core.errors import ConditionFailed, NotServing, WritesMissing
+from twisted_kvs.core.errors import ConditionFailed, KVSError, NotServing, WritesMissing
 from twisted_kvs.links.calls.mirrors import (
     Change,
     FindMissing,
@@ -60,6 +60,7 @@ from .large_values import LargeValues
 from .moments import Moments, size_of
 from .record import Found, MirrorRecord
 from .returns import Return
+from .steady_ends import confirm
 from .wanted_keys import WantedKeys
 
 KEYS_MAX, BYTES_MAX, PAGES_MAX, GATHER_S = 499, 2**20, 16, 2.0
@@ -104,6 +105,8 @@ class Mirror(Transfer):
     """Whether the mirror only adds the keys that the target lacks, and then ends."""
     claim: Callable[[], Awaitable[bool]] | None = None
     """Makes the target's keys read-only; returns False if they were read-only."""
+    sit_out: Callable[[KVSError], Awaitable[None]] = field(kw_only=True)
+    """Tells the link that head office is unreachable, and waits until it is back."""
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -116,7 +119,7 @@ class Mirror(Transfer):
         """When the feed was last read, and the time up to which the pages read so far
         have all changes of the source."""
         self._seen_at_source: set[str] = set()
-        self._choices = Choices(self, self._copy_back)
+        self._choices = Choices(self, self._copy_back, self.sit_out)
         self._reverse_mirror: Mirror | None = None
         self._check: Check | None = None
         self._checks_begun = self._checks_needed = 0
@@ -190,6 +193,9 @@ class Mirror(Transfer):
             if self.claim and await self.claim():
                 # Look again: until now, a client could write such a key.
                 record.progress = await self._starting_record(choices)
+        elif found is Found.OTHER_RECORD:
+            # The owner has lost keys that it got back, and no check follows a fill.
+            record.progress = Progress()
 
     def _note_hold_id(self) -> None:
         self._set_hold_id(record.id for record in self._record.stored.records)
@@ -206,7 +212,7 @@ class Mirror(Transfer):
             # Copy all keys again: some are missing, or both sides of a partition have
             # written them, and CRDTs have added up.
             for record in records:
-                await self.source.ask(FindMissing(self.rule, record.since, []))
+                await confirm(self, record.since)
         else:
             async for _ in self._names():
                 raise WritesMissing(
@@ -218,9 +224,9 @@ class Mirror(Transfer):
     async def _copy_back(self, owner: Return) -> None:
         # Reuse the reverse mirror, so that an outage does not restart the copy.
         if (mirror := self._reverse_mirror) is None or mirror.target is not owner:
-            mirror = self._reverse_mirror = Mirror(
-                self.rule, self.target, owner, self.world, self.terms, fills=True
-            )
+            args = self.rule, self.target, owner, self.world, self.terms
+            mirror = Mirror(*args, fills=True, sit_out=self.sit_out)
+            self._reverse_mirror = mirror
         try:
             await mirror.run({})
         except WritesMissing:

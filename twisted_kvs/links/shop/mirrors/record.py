@@ -36,6 +36,7 @@ from enum import Enum, auto
 from msgspec.structs import replace
 
 from twisted_kvs.links.calls.mirrors import (
+    ORIGINS_MAX,
     Apply,
     Change,
     Load,
@@ -127,9 +128,11 @@ class MirrorRecord:
 
     def _with_new_id(self, progress: Progress) -> Progress:
         transfer = self._transfer
-        is_pushed = transfer.rule.starts_at_shop and not self.fills
-        origin = f".{transfer.terms.origin}" * is_pushed
-        self._last_id = transfer.world.new_id() + origin
+        parts = [transfer.world.new_id()]
+        if transfer.rule.starts_at_shop and not self.fills:
+            former = [o for one in self.stored.records for o in one.origins if o]
+            parts += [*dict.fromkeys([transfer.terms.origin, *former])][:ORIGINS_MAX]
+        self._last_id = ".".join(parts)
         return replace(progress, id=self._last_id, has_skipped=False)
 
     def _note_write(self, stored: Stored, progress: Progress) -> None:

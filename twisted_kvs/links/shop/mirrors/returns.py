@@ -9,8 +9,9 @@ skipped that key, the link would next push the 1 over the 5000.
 
 So ``Totals`` adds the two (``commands/totals.py``).  That is right only if the shop's
 cluster has never had the 5000, and a restored shop has had a part of them.  So the
-record of a pushed mirror names its origin, the cluster that has written it.  Only a
-cluster with another identity adds.
+record of a pushed mirror names its origins, the clusters that have written it.  Only a
+cluster with another identity adds.  The former origins count, too, since the disk of a
+replaced machine may return.
 
 With ``--take-back``, the copy wins instead.  That is the choice for a head office that
 was restored from Monday's backup, while a shop has Tuesday's prices.
@@ -51,7 +52,7 @@ class Totals:
 
     def __init__(self, mirror: Transfer, records: list[Progress]) -> None:
         self._mirror, own = mirror, mirror.terms.origin
-        origins = {one.origin for one in records}
+        origins = {origin for one in records for origin in one.origins}
         self._is_new = bool(own and origins) and origins.isdisjoint(("", own))
 
     async def added(self, names: list[str], *, adds: bool) -> set[str]:
