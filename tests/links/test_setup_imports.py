@@ -144,6 +144,43 @@ class EmptyOfficeTests(SetupCase):
 
 
 @slow
+class EndedRuleTests(SetupCase):
+    """
+    A backup has a rule that has ended since.  The shop's file has connected after that,
+    so it needed no change.
+    """
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.start()
+
+    def assert_stays_ended(self, backup: list[bytes]) -> None:
+        self.new_file()
+        self.office.restore()
+        self.advance(15)
+        self.load(backup)
+        self.office("SET", "offer:1", "private")
+        self.assertEqual(self.standing(), "differs")
+        self.assertIsNone(self.shop("GET", "offer:1"))
+        self.chain.set(keep="shop")
+        self.assertEqual(self.standing(), "latest")
+        self.assertCountEqual(self.record().rules(), RULES.rules())
+
+    def test_rule_of_one_shop(self) -> None:
+        self.wait(self.office.links().change(LinkChange([RULES.name], add=[OFFERS])))
+        backup = self.export()
+        self.wait(self.office.links().change(LinkChange([RULES.name], drop=[OFFERS])))
+        self.assert_stays_ended(backup)
+
+    def test_rule_for_all(self) -> None:
+        self.remove()
+        self.chain.set(add=[OFFERS])
+        backup = self.export()
+        self.chain.set(drop=[OFFERS])
+        self.assert_stays_ended(backup)
+
+
+@slow
 class RunningOfficeTests(SetupCase):
     """An older backup is imported into a head office that has all its data."""
 
