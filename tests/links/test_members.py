@@ -10,21 +10,26 @@ from msgspec.structs import replace
 
 from tests.cli.machines import CommandsCase
 from tests.groups.machines import PORT, Machine
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.core.settings import Settings
 from twisted_kvs.links.calls import gzip_messages
 from twisted_kvs.links.calls.reports import Addresses, Route
 from twisted_kvs.links.fleet.shops import STORED
+from twisted_kvs.simulation.world.ends import End
 from twisted_kvs.simulation.world.wire import Wire
 
-from .chain import RULES
+from .chain import RULES, Chain
+from .import_cases import ImportCase
 from .route_cases import NEW, OLD, RouteCase
 from .shops import content, pass_wall_time, token_of
 from .status_cases import new_report
 
-FIRST, SECOND = "10.0.0.1", "10.0.0.2"
+FIRST, SECOND, THIRD = "10.0.0.1", "10.0.0.2", "10.0.0.3"
 UNPROVEN = f"{STORED}, but does not use all of them (http://x: connection refused)"
 
 
-class LearningTests(RouteCase):
+class LearningTests(RouteCase, ImportCase):
     """A real shop has a file with the first of two members."""
 
     def begin_with(self, *hosts: str, **more: Any) -> None:
@@ -84,6 +89,32 @@ class LearningTests(RouteCase):
         self.chain.set(keep="shop")
         self.assertEqual(self.dialled(), {NEW})
 
+    def assert_follows_after_a_restore(self) -> None:
+        """Remove the first member, and restore a backup on the second and a third."""
+        self.assertLessEqual({FIRST, SECOND}, self.dialled())
+        backup = self.export()
+        first, second = self.office.names
+        self.wait(self.chain.machines.nodes[second].update_view("remove", first))
+        self.wire.hosts |= {FIRST: None, THIRD: self.office}
+        self.assertNotIn(FIRST, self.dialled())
+        self.office.kill(keep_disk=False)
+        settings, third = self.chain.machines.own_settings, Name(f"{THIRD}:8080")
+        self.office.names[:], settings[third] = [second, third], settings[second]
+        self.office.start()
+        self.advance(10)
+        self.load(backup)
+        self.assertEqual(self.dialled() - {OLD}, {SECOND, THIRD})
+        self.assertEqual(self.after(0).setup, "latest")
+
+    def test_restore_after_the_member_of_the_file_has_gone(self) -> None:
+        self.begin_with(FIRST)
+        self.assert_follows_after_a_restore()
+
+    def test_restore_after_a_named_member_has_gone(self) -> None:
+        self.begin_with()
+        self.announce(FIRST, SECOND)
+        self.assert_follows_after_a_restore()
+
     def test_rolling_update(self) -> None:
         """A shop gets no id that a member of the last release would not know."""
         self.begin_with(FIRST, older="office")
@@ -94,6 +125,54 @@ class LearningTests(RouteCase):
         self.chain.set(office=[*map(self.url, (NEW, FIRST, SECOND))])
         setups = [self.after(0.25).setup for _ in range(60)]
         self.assertEqual(({*setups}, setups[-1]), ({"pending", "latest"}, "latest"))
+
+
+class CheckTests(RouteCase):
+    """``update_view`` reaches the last of three members, which no shop has dialled."""
+
+    def begin_with(self, k: int) -> None:
+        self.wire = Wire(in_file=Route((self.url(FIRST),)))
+        self.chain = chain = Chain(wire=self.wire, office_nodes=3, k=k)
+        self.addCleanup(chain.close)
+        self.office, self.advance = chain.office, chain.advance
+        self.first, _, self.last = map(chain.machines.nodes.get, self.office.names)
+
+    def connect(self) -> None:
+        self.wire.hosts[FIRST] = End(self.chain.machines, self.office.names[:1])
+        self.advance(15)
+
+    def refusal(self) -> str:
+        """Return why the first member must stay; check the time for the rest."""
+        began, links, why = self.last.runtime.now(), self.office.links(self.last), ""
+        try:
+            self.wait(links.check_removal(self.first.me))
+        except BadRequest as error:
+            why = str(error)
+        self.assertLess(self.last.runtime.now() - began, 1 - Settings().probe_s)
+        return why
+
+    def silence_first(self) -> None:
+        machines = self.chain.machines
+        machines.pause(machines.process(self.first))
+
+    def test_at_a_proxy(self) -> None:
+        self.begin_with(k=2)
+        self.connect()
+        self.assertIn(" of shop7;", self.refusal())
+
+    def test_silent_primary(self) -> None:
+        self.begin_with(k=3)
+        self.connect()
+        self.silence_first()
+        self.assertIn(" of shop7;", self.refusal())
+
+    def test_without_links(self) -> None:
+        """A proxy that reaches no replica does not refuse."""
+        self.begin_with(k=1)
+        self.chain.cut_line()
+        self.advance(5)
+        self.silence_first()
+        self.assertEqual(self.refusal(), "")
 
 
 class RemovalTests(CommandsCase):

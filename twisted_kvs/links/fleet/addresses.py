@@ -11,10 +11,10 @@ ones.  So head office names its present members to each shop that dials a member
 address.  The shop proves them like any new address (``shop/router.py``).  Any other
 address, such as a balancer's, stays as it is.
 
-Head office stores nothing for this.  A write of a shop's record that no operator has
-asked for could undo a removal across a partition, and would make the shop differ after
-a restore.  It derives the addresses for each report, and puts a tag of them into the id
-of the setup.  The shop reports that id, so the tag shows which addresses it has heard:
+A shop's record has nothing of this.  A write of it that no operator has asked for could
+undo a removal across a partition, and would make the shop differ after a restore.  Head
+office derives the addresses for each report, and puts a tag of them into the id of the
+setup.  The shop reports that id, so the tag shows which addresses it has heard:
 
 >>> tagged("5f0c2a9e", ["http://10.0.0.24:8080"])
 '5f0c2a9e~2f292678~'

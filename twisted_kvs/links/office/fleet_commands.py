@@ -63,7 +63,7 @@ class FleetCommands:
         if not shops and registry.store.node.settings.link:
             raise BadRequest("this cluster is a shop; run this at head office")
         changes.check_drops(shops, change, records.common)
-        edits = changes.edits_of(change, registry.members(), runtime.wall_us())
+        edits = changes.edits_of(change, await registry.members(), runtime.wall_us())
         common = records.common.after(edits * change.all, now_us=runtime.wall_us())
         updated, answers, is_too_new = [], [], needs_new_release(change.ca)
         for old in shops:

@@ -223,12 +223,14 @@ class Office:
         self, shop: Shop, report: Report, dialled: str
     ) -> Reported:
         shop, heard = await self.registry.current(shop), report.setup_id
-        if not (known := report.addresses):
+        known = report.addresses
+        members = await self.registry.members_for(known.dialled if known else [dialled])
+        if not known:
             old = await self.reports.value(
                 record_key("report", shop.name), StoredReport
             )
             last = old.report.addresses if old else None
-            known = observed(shop, report, dialled, last, self.registry.members())
+            known = observed(shop, report, dialled, last, members)
         report = replace(report, setup_id=untagged(heard), addresses=known)
         answer = await self._end(shop, report).ask(report)
         if report.is_outdated:
@@ -237,7 +239,7 @@ class Office:
         refusals = {one.rule: shop.refusal(one.rule) for one in report.rules}
         pauses = {one.rule: one for one in answer.pauses}
         pauses |= {r: RulePause(r, str(why)) for r, why in refusals.items() if why}
-        setup = await self.registry.setup_for(shop, report, heard)
+        setup = await self.registry.setup_for(shop, report, heard, members)
         # The shop would act on a choice before it has heard that its rule was dropped.
         choices = {} if setup else answer.choices
         return replace(answer, choices=choices, pauses=[*pauses.values()], setup=setup)

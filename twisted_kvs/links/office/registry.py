@@ -80,6 +80,9 @@ one reading of all records, at worst."""
 TAGS_SINCE = 12
 """The protocol version from which all members know the tags of ``fleet/addresses.py``.
 For an older member, a shop with a tag would differ."""
+MEMBERS = record_key("members", "")
+"""The key of the names of all members so far.  A backup has no view, and a restored
+head office must know that an address in a shop's file was a member's."""
 _T = TypeVar("_T")
 
 
@@ -304,20 +307,37 @@ class Registry:
         key = record_key("ca", changes.ca_id(certificates))
         await self.store.write(Write(key, msgspec.json.encode(certificates)))
 
-    def members(self) -> Members:
-        """Return the present and former members of this cluster."""
-        node = self.store.node
-        view = node.members.view
-        return Members(view.order or (node.me,), view.entries.keys() - view.members)
+    async def members(self) -> Members:
+        """Return the present and former members, also those before a restore."""
+        return self._members_with(await self.store.read(MEMBERS))
 
-    async def setup_for(self, shop: Shop, report: Report, heard: str) -> Setup | None:
+    def _members_with(self, read: Read) -> Members:
+        node = self.store.node
+        present = node.members.view.order or (node.me,)
+        known = {*node.members.view.entries, *_names(read)}
+        return Members(present, known.difference(present))
+
+    async def members_for(self, urls: Iterable[str]) -> Members:
+        """Return ``members``; store them for backups if one of these URLs is theirs."""
+        members = self._members_with(read := await self.store.read(MEMBERS))
+        names = sorted([*members.present, *members.former])
+        if names != _names(read) and any(map(members.has_had, urls)):
+            expects = (read.etag,) if read.etag else ()
+            write = Write(MEMBERS, msgspec.json.encode(names), expects)
+            with suppress(KVSError):  # The next report tries again.
+                await self.store.write(write)
+        return members
+
+    async def setup_for(
+        self, shop: Shop, report: Report, heard: str, members: Members
+    ) -> Setup | None:
         """
         Return the setup of a shop, if it is to replace the one in the report.
 
         :param heard: the id of the shop's setup with its tag; the report has none.
         """
         assert report.addresses
-        setup_id, office = route_for(shop, report.addresses, self.members(), heard)
+        setup_id, office = route_for(shop, report.addresses, members, heard)
         if self.store.node.protocol.version < TAGS_SINCE:
             setup_id, office = shop.setup_id, given_office(shop, report.addresses)
         standing, why = shop.standing(report)
@@ -330,6 +350,10 @@ class Registry:
                 return None  # An import has not brought it back yet.
         rules = LinkRules.of(shop.name, shop.wanted())
         return Setup(setup_id, rules, Route(office, ca), shop.added_by)
+
+
+def _names(read: Read) -> list[str]:
+    return decoded(value_of(read), list[str]) or []
 
 
 def _recent(read: Read) -> Recent:
