@@ -31,6 +31,7 @@ FORMS = {
     "in quotes": f'CA="{FIRST.strip()}"\nnext: {SECOND}'.encode(),
     "a third is commented out": (textwrap.indent(THIRD, "# ") + BOTH).encode(),
     "joined with two marks": FIRST.encode("utf-8-sig") + SECOND.encode("utf-8-sig"),
+    "with the names": (f"{FIRST}subject=CN = BACK-END CA\n{SECOND}").encode(),
     "with trust settings": (FIRST + SECOND.replace(" CERT", " TRUSTED CERT")).encode(),
 }
 _P7B = pkcs7.serialize_certificates(

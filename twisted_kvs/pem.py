@@ -40,7 +40,7 @@ _BESIDE_CERTIFICATES = b"PRIVATE KEY", b"PARAMETERS", b"CRL"
 """The ends of the labels of blocks that nobody takes for a CA."""
 _DER = b"\x06\x03\x55\x04"
 """Each name in a binary certificate has this start of an object identifier."""
-_REMAINS = re.compile(rb"-(?:BEGIN|END) |^MI[IG][A-Za-z0-9+/]{57}", re.MULTILINE)
+_REMAINS = re.compile(rb"\B-(?:BEGIN|END) |^MI[IG][A-Za-z0-9+/]{57}", re.MULTILINE)
 """Matches a damaged boundary, or the first line of a certificate without boundaries."""
 _PKCS7 = b"KoZIhvcNAQcC"
 """The object identifier at the start of PKCS #7, in base64."""
