@@ -253,6 +253,15 @@ class NewFileTests(SetupCase):
             shop = self.introduce(LinkRules.of("shop8", [ORDERS, STOCK]), issued)
             self.assertCountEqual(shop.rules(), [ORDERS, STOCK, RETURNS])
 
+    def test_file_that_has_the_changes_already(self) -> None:
+        """They also count for the file after it."""
+        self.start()
+        self.introduce(SHOP8)
+        wanted = {*RULES.rules()} ^ {OFFERS, SALES}
+        self.change("shop8", add=[OFFERS], drop=[SALES])
+        self.introduce(LinkRules.of("shop8", sorted(wanted, key=str)), 2.0)
+        self.assertCountEqual(self.introduce(SHOP8, 3.0).rules(), wanted)
+
     def test_kept_rule_is_compared_with_other_shops(self) -> None:
         self.start()
         self.introduce(SHOP8)
