@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import shlex
-import socket
 from typing import Any
+from unittest import mock
 
 from msgspec.structs import replace
 
@@ -135,7 +135,7 @@ class CheckTests(RouteCase):
         self.chain = chain = Chain(wire=self.wire, office_nodes=3, k=k)
         self.addCleanup(chain.close)
         self.office, self.advance = chain.office, chain.advance
-        self.first, _, self.last = map(chain.machines.nodes.get, self.office.names)
+        self.first, _, self.last = (chain.machines.nodes[n] for n in self.office.names)
 
     def connect(self) -> None:
         self.wire.hosts[FIRST] = End(self.chain.machines, self.office.names[:1])
@@ -152,8 +152,9 @@ class CheckTests(RouteCase):
         return why
 
     def silence_first(self) -> None:
-        machines = self.chain.machines
-        machines.pause(machines.process(self.first))
+        process = self.chain.machines.process(self.first)
+        assert process is not None
+        self.chain.machines.pause(process)
 
     def test_at_a_proxy(self) -> None:
         self.begin_with(k=2)
@@ -274,7 +275,7 @@ class RemovalTests(CommandsCase):
         def look_up(host: str, *_: object, **__: object) -> list[object]:
             return [(0, 0, 0, "", (one, 0)) for one in in_dns.get(host, [host])]
 
-        self.patch(socket, "getaddrinfo", look_up)
+        self.enterContext(mock.patch("socket.getaddrinfo", look_up))
         known = Addresses((f"http://office.test:{PORT}",))
         self.report("a", self.first, addresses=known)
         self.assertIn(" of a;", self.printed(f"remove {self.first.name}", 2))
