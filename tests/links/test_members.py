@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import shlex
+from types import SimpleNamespace
 from typing import Any
-from unittest import mock
 
 from msgspec.structs import replace
 
 from tests.cli.machines import CommandsCase
 from tests.groups.machines import PORT, Machine
+from twisted_kvs.cli.admin import stranded_shops
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.settings import Settings
@@ -275,7 +276,8 @@ class RemovalTests(CommandsCase):
         def look_up(host: str, *_: object, **__: object) -> list[object]:
             return [(0, 0, 0, "", (one, 0)) for one in in_dns.get(host, [host])]
 
-        self.enterContext(mock.patch("socket.getaddrinfo", look_up))
+        dns = SimpleNamespace(getaddrinfo=look_up, SOCK_STREAM=1)
+        self.patch(stranded_shops, "socket", dns)
         known = Addresses((f"http://office.test:{PORT}",))
         self.report("a", self.first, addresses=known)
         self.assertIn(" of a;", self.printed(f"remove {self.first.name}", 2))
