@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
+from click.exceptions import Exit
 from twisted.internet.defer import ensureDeferred
 
 from tests.links.chain import ChainCase, Cluster
 from tests.links.mirror_cases import fill_hash, write_each_type, write_many
+from tests.links.terminal import Terminal
 from tests.selection import slow
+from twisted_kvs.cli.commands.link_resume import resume
 from twisted_kvs.core.errors import BadRequest, Forbidden
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 from twisted_kvs.links.calls.checks import ListDigests
@@ -179,6 +182,55 @@ class PreviewTests(ChoiceCase):
         self.assertFalse(is_refused())
         self.chain.reach("live", end=self.office, limit_s=90)
         self.assertTrue(is_refused())
+
+
+@slow
+class CommandTests(ChoiceCase):
+    """``kvs link resume`` at a restored head office, which lacks one price."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.office("MSET", "price:a", 1, "price:b", 1)
+        self.advance(3)
+        disks = self.office.snapshot()
+        self.office("SET", "price:new", 2)
+        self.advance(2)
+        self.office.restore(disks)
+        self.hold()
+
+    def resume(self, *words: str) -> None:
+        Terminal(self.chain, self.office).run_command(resume, "shop7", *words)
+
+    def assert_needs_another_look(self) -> None:
+        self.assertRaises(Exit, self.resume, "--continue")
+        self.advance(20)
+        self.assertEqual(self.shop("GET", "price:b"), b"1")
+        self.resume("--continue")
+        self.chain.reach("live")
+        self.assert_mirrored()
+
+    def test_a_restart_of_the_shop_after_the_preview(self) -> None:
+        self.resume()
+        self.office("DEL", "price:b")
+        self.shop.kill()
+        self.shop.start()
+        self.advance(30)
+        self.assert_needs_another_look()
+
+    def test_a_preview_of_a_shop_that_is_cut_off(self) -> None:
+        self.chain.cut_line()
+        self.advance(20)
+        self.office("DEL", "price:b")
+        self.resume()
+        self.chain.heal()
+        self.advance(30)
+        self.assert_needs_another_look()
+
+    def test_a_choice_without_a_preview_counts_first(self) -> None:
+        self.office("DEL", "price:b")
+        self.resume("--continue")
+        self.chain.reach("live")
+        self.assert_mirrored()
 
 
 @slow

@@ -69,6 +69,8 @@ def map_case(_context: HookContext, case: Any) -> Any:
             case.body = {"key": "a", "value": 1}
         if case.path == "/kvs/links/resume":
             case.body = {"holds": {}, "choice": "fill"}  # The cluster has no links.
+        if case.path == "/kvs/links/preview":
+            case.body = {"holds": {}}
         if case.path in ("/kvs/links/check", "/kvs/links/count"):
             case.body = {"links": []}
         if case.path in ("/kvs/links/set", "/kvs/links/remove"):

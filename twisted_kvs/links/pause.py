@@ -27,7 +27,10 @@ CHECK = f"{RECORDS}check"
 This key gets a new value when a pause ends.  Each link then compares the keys at its
 two ends, and repairs what differs.
 """
-_TRANSIENT_KINDS = "report", "streams", "count", "resume", "cluster", "upload", "piece"
+_TRANSIENT_KINDS = (
+    *("report", "streams", "count", "preview", "resume"),
+    *("cluster", "upload", "piece"),
+)
 TRANSIENT = PARTS, PAUSE, CHECK, *(f"{RECORDS}{one}:" for one in _TRANSIENT_KINDS)
 """
 The prefixes of the keys that a backup does not bring back.  An old report would show a

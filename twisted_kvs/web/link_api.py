@@ -9,13 +9,13 @@ from __future__ import annotations
 from codecs import BOM_UTF8
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Literal, Protocol, TypeVar
+from typing import Annotated, Literal, Protocol, TypeAlias, TypeVar
 
 import msgspec
 from twisted.internet.defer import Deferred, ensureDeferred
 
 from twisted_kvs.core.errors import BadRequest
-from twisted_kvs.core.keys.link_rules import MESSAGE_BYTES_MAX, Rule
+from twisted_kvs.core.keys.link_rules import MESSAGE_BYTES_MAX, RULES_MAX, Rule
 from twisted_kvs.core.messages.link_changes import ChangedLinks, LinkChange, LinkRemoval
 from twisted_kvs.metrics import Kind, Metric
 
@@ -31,6 +31,7 @@ PATH, GZIP = "/v1/link", "application/gzip"
 BODY_BYTES_MAX = MESSAGE_BYTES_MAX
 _PROXY_HEADERS = b"via", b"forwarded", b"x-forwarded-for", b"x-real-ip"
 _T = TypeVar("_T")
+_HoldId: TypeAlias = Annotated[str, msgspec.Meta(max_length=64)]
 
 
 class Resume(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -39,6 +40,13 @@ class Resume(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     holds: dict[str, list[str]]
     """For the name of each link, the ids of the holds to end."""
     choice: Literal["continue", "fill", "take-back"]
+
+
+class Preview(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The body of ``POST /kvs/links/preview``."""
+
+    holds: dict[str, Annotated[list[_HoldId], msgspec.Meta(max_length=RULES_MAX)]]
+    """For the name of each link, the ids of the holds that an operator has seen."""
 
 
 class SomeLinks(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -108,6 +116,9 @@ class LinksApi(Protocol):
 
     async def count(self, asked: SomeLinks) -> str:
         """Store a request that held rules count again; return its id."""
+
+    async def note_preview(self, shown: Preview) -> None:
+        """Store which holds an operator has seen; the status then names them."""
 
     async def check(self, asked: SomeLinks) -> None:
         """Store an operator's request for a check, which the shops then fetch."""
@@ -197,6 +208,15 @@ class LinkApi:
         body = _body(request, SomeLinks, "a list of links")
         pending = ensureDeferred(self._links().count(body))
         return pending.addCallback(lambda id_: Answer(200, to_json(Counting(id=id_))))
+
+    @app.route("/kvs/links/preview", methods=["POST"])
+    @answers(Kind.STATUS, Right.ADMIN)
+    def note_preview(self, request: HttpRequest) -> Deferred[Answer]:
+        """Note which holds a preview has shown, for the choice that follows it."""
+        parse_query(request.query)
+        body = _body(request, Preview, "holds")
+        pending = ensureDeferred(self._links().note_preview(body))
+        return pending.addCallback(lambda _: Answer(200, to_json(Success())))
 
     @app.route("/kvs/links/check", methods=["POST"])
     @answers(Kind.STATUS, Right.ADMIN)

@@ -57,9 +57,10 @@ def resume(
     choices = [choice for choice, option in options.items() if given[option]]
     if len(choices) > 1:
         raise BadInput(f"got --{choices[0]} and --{choices[1]}, expected one of them")
-    held = _held(links_named(client, names))
+    held = _held(links := links_named(client, names))
     if not choices:
         held = _counted_now(client, held, held)
+        _note_preview(client, links, held)
         echo(json.dumps(held) if as_json else hold_table.preview(held, time.time()))
         return
     _check_chosen(held, is_named=bool(names), all_shops=all_shops)
@@ -67,7 +68,8 @@ def resume(
     unseen = [
         link
         for link in held
-        if not all(hold.get("counted_for") for hold in holds_of(link))
+        if link.get("previewed") is None
+        and not all(hold.get("counted_for") for hold in holds_of(link))
     ]
     _choose(client, _counted_now(client, held, unseen), choices[0], as_json=as_json)
 
@@ -119,21 +121,38 @@ def _counted_now(
     )
 
 
+def _note_preview(client: Client, links: list[Fields], held: list[Fields]) -> None:
+    """Tell the cluster which holds of some links the operator gets to see."""
+    if any(hold.get("is_promise") for link in held for hold in holds_of(link)):
+        ids: dict[str, list[str]] = {link["name"]: [] for link in links}
+        ids |= {link["name"]: [hold["id"] for hold in holds_of(link)] for link in held}
+        client.ask("POST", "/kvs/links/preview", {"holds": ids})
+
+
+def _is_as_previewed(link: Fields) -> bool:
+    """A shop also counts by itself, as after a restart, and more rules may hold."""
+    seen = link.get("previewed")
+    return seen is None or all(hold["id"] in seen for hold in holds_of(link))
+
+
 def _choose(client: Client, held: list[Fields], choice: str, *, as_json: bool) -> None:
-    ids = {link["name"]: hold_table.ids_for(link, choice) for link in held}
+    chosen = [*filter(_is_as_previewed, held)]
+    ids: dict[str, list[str]] = {link["name"]: [] for link in held}
+    ids |= {link["name"]: hold_table.ids_for(link, choice) for link in chosen}
     if any(ids.values()):
         body = {"holds": {name: some for name, some in ids.items() if some}}
         client.ask("POST", "/kvs/links/resume", body | {"choice": choice})
     if as_json or not held:
         echo(json.dumps(held) if as_json else hold_table.preview(held, time.time()))
-    else:
-        echo(hold_table.effects(held, choice, time.time()))
+    elif chosen:
+        echo(hold_table.effects(chosen, choice, time.time()))
     left = _wait(client, held, lambda name, hold: hold["id"] in ids[name])
     again = [
         link
         for link in left
         if any(hold["id"] not in ids[link["name"]] for hold in holds_of(link))
     ]
+    _note_preview(client, again, again)
     if held and not as_json:
         echo(hold_table.outcome(left, again, time.time()))
     if again:

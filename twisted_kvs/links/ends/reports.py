@@ -2,8 +2,9 @@
 Stores what each end of a link keeps for operators.
 
 That is the link's last status ``Report``, the operators' choices for held rules, and
-their requests for a new count of these or for a check of the mirrors.  All are stored
-as keys, so every node of the cluster can show them.
+their requests for a new count of these or for a check of the mirrors, and the holds
+that their last preview has shown.  All are stored as keys, so every node of the cluster
+can show them.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ from .pauses import with_pause
 from .store import IDENTITY, Command, LinkStore, decoded, record_key, value_of
 
 COUNT_TTL_S = 3600
-"""A request for a count ends, so that a later hold does not seem to be previewed."""
+"""For how long a request for a count, and the preview that shows it, are kept."""
 LENGTHS_MAX = 100
 """How many lists have their length read in one reactor turn."""
 _T = TypeVar("_T")
@@ -197,10 +198,18 @@ class LinkReports:
 
     async def _request(self, keys: list[str], ttl_s: int = 0) -> str:
         request = self._new_id()
-        writes = [replace(_write(key, request), ttl_s=ttl_s) for key in keys]
+        await self._store_all(dict.fromkeys(keys, request), ttl_s)
+        return request
+
+    async def note_preview(self, holds: Mapping[str, list[str]]) -> None:
+        """Store for some shops the ids of the holds that an operator has seen."""
+        values = {record_key("preview", shop): ids for shop, ids in holds.items()}
+        await self._store_all(values, COUNT_TTL_S)
+
+    async def _store_all(self, values: Mapping[str, object], ttl_s: int) -> None:
+        writes = [replace(_write(*one), ttl_s=ttl_s) for one in values.items()]
         for start in range(0, len(writes), WRITES_MAX):
             await self.store.write(*writes[start : start + WRITES_MAX])
-        return request
 
     async def last_reports(self) -> dict[str, Report]:
         """Return the last report of each shop."""
@@ -230,6 +239,7 @@ class LinkReports:
         if not links:
             return []
         reports = await self._values(record_key("report", ""))
+        previews = await self._values(record_key("preview", ""))
         requests, now = await self._values(CHECK), self._wall_s()
         statuses, late = dict[str, LinkStatus](), dict[str, list[Position]]()
         pause = Pause.decode(await self._bytes(PAUSE))
@@ -240,9 +250,11 @@ class LinkReports:
                 stored = with_pause(stored, shop, pause)
             check = _check_id(shop, requests, stored.report) if stored else ""
             lacks_stream = streaming is not None and shop not in streaming
-            statuses[shop] = status = shown(
+            status = shown(
                 rules, stored, check=check, now=now, lacks_stream=lacks_stream
             )
+            previewed = decoded(previews.get(record_key("preview", shop)), list[str])
+            statuses[shop] = replace(status, previewed=previewed)
             is_known = stored and not status.is_shared
             late[shop] = (
                 _late(status.rules, stored, shop) if stored and is_known else []
