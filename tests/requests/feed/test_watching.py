@@ -194,6 +194,22 @@ class WatchTests(ClusterCase):
             self.assertEqual(reader.lines[0]["type"], "reset")
             self.assertEqual(reader.copy, {"kept": 1})
 
+    def test_a_write_that_is_given_up_while_the_reader_waits(self) -> None:
+        """The node's version vector then covers the write, but the node lacks it."""
+        self.start(lost_after_s=1)
+        injector = self.simulation.injector
+        injector.partition(0b0001)
+        self.put(0, "lost", b"1")
+        checkpoint = Reader(self, 0, ends=True).checkpoint
+        lost = self.node(0).replica.durable.vv
+        injector.replace(0)
+        injector.heal()
+        self.cluster.advance(5)
+        self.node(1).replication.lost_writes.note_unmet_read(lost)
+        reader = Reader(self, 1, since=checkpoint, ends=True)
+        self.assertTrue(self.node(1).replica.durable.cuts)
+        self.assertEqual(reader.lines[0]["type"], "reset")
+
     def test_isolated_proxy_refuses(self) -> None:
         """A proxy that reaches no replica refuses readers."""
         self.start()

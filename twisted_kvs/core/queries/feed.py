@@ -191,6 +191,11 @@ class Feed:
         """
         return self._since is not None and not leq(self._since.seen, vv)
 
+    def notice_cuts(self, cuts: VersionVector) -> None:
+        """Start over if the reader has received writes that were just given up."""
+        if self._since is not None and _is_beyond(self._since, cuts):
+            self._since = self._scan_end = None
+
     def continues(self, durable: Frontier) -> bool:
         """Return whether this node can report all changes since the checkpoint."""
         since = self._since
@@ -410,7 +415,7 @@ def from_reader(checkpoint: Checkpoint, durable: Frontier) -> Checkpoint | None:
         up.
     """
     cuts, vv = durable.cuts, durable.vv
-    if any(checkpoint.seen.get(actor, 0) > cut for actor, cut in cuts.items()):
+    if _is_beyond(checkpoint, cuts):
         return None
 
     def extend(vector: VersionVector) -> VersionVector:
@@ -418,6 +423,10 @@ def from_reader(checkpoint: Checkpoint, durable: Frontier) -> Checkpoint | None:
         return join(vector, restrict(vv, passed))
 
     return checkpoint.convert(extend)
+
+
+def _is_beyond(checkpoint: Checkpoint, cuts: VersionVector) -> bool:
+    return any(checkpoint.seen.get(actor, 0) > cut for actor, cut in cuts.items())
 
 
 def until(vector: VersionVector, last: Dot) -> VersionVector:

@@ -109,13 +109,17 @@ class ExportSources:
         options, tokens, replica = request.options, self._tokens, self._replica
         self._check(request)
         payload, since = tokens.decode(request.token), None
-        if options.since:
-            since = tokens.read_checkpoint(options.since, prefix=options.prefix)
-            since = from_reader(since, replica.durable)
+        given = options.since and tokens.read_checkpoint(
+            options.since, prefix=options.prefix
+        )
+        if given:
+            since = from_reader(given, replica.durable)
         store = await self._freeze(join(payload.vector, since.seen if since else {}))
         try:
             self._check(request)
             frontier = replica.frontier_of(store.state)
+            if given:  # Some of its writes may have been given up during the wait.
+                since = from_reader(given, frontier)
             batches = BackupBatches(
                 store, frontier, options, since=since, queries=self._queries
             )
