@@ -277,7 +277,9 @@ class LinkClients:
         for _ in range(200):
             if target.fault(STALE, since=self._testbed.now - 1):
                 return
-            if sum(target("LLEN", k) for k in target("KEYS", f"{PARTS}*")) >= elements:
+            hidden = target("KEYS", f"{PARTS}*")
+            lists = [key for key in hidden if target("TYPE", key) == "list"]
+            if sum(target("LLEN", key) for key in lists) >= elements:
                 self._testbed.events["copy met"] += 1
                 return
             self._testbed.cluster.advance(0.01)
