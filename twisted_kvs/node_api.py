@@ -39,6 +39,7 @@ from .operators.view_changes import ViewResult
 from .requests.background.consumer_lag import ConsumerLag
 from .requests.export.exports import Export
 from .requests.feed.watching import CHECKPOINT_S, Watch
+from .requests.from_peers.trial_commits import TrialCommits
 from .requests.peers import Peers
 from .requests.pubsub import PubSub
 from .requests.queues.blocked import BlockedClients
@@ -163,6 +164,7 @@ class NodeApi(Protocol):
     site_rules: SiteRules
     barriers: Barriers
     confirmations: Confirmations
+    trial_commits: TrialCommits
     blocked: BlockedClients
     pubsub: PubSub
     key_counter: KeyCounter

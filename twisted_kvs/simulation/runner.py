@@ -55,8 +55,7 @@ COMPARISON_SHARE = 0.1
 """The fraction of large histories that are comparisons, if no mode is given.  They
 take about a fifth of the time."""
 LINKS_SHARE = 0.08
-"""The fraction of large histories that have links, if no mode is given.  They take
-about a quarter of the time."""
+"""The fraction of large histories that have links, if no mode is given."""
 TRACE_LINES_MAX = 100_000
 INTERRUPTED = 128 + signal.SIGINT
 """Exit status after Ctrl-C."""

@@ -326,8 +326,8 @@ MUTATIONS = (
     Mutation(
         "R28",
         "a reader continues that has received what was given up (H26)",
-        "actor, cut in cuts.items()):",
-        "actor, cut in ()):",
+        "any(checkpoint.seen.get(actor, 0) > cut for actor, cut in cuts.items())",
+        "False",
         "tests.protocol.test_lost_writes.ReturnTests."
         "test_h26_a_reader_of_the_feed_begins_anew",
     ),

@@ -206,17 +206,19 @@ class QueueEnd:
     # The target.
 
     async def last_received(self, call: LastReceived) -> list[Batch]:
-        record = await self._load()
-        if call.needs_all:
-            self._check_complete(record)
+        record = await (self._load_from_all() if call.needs_all else self._load())
         return _latest(record.values)
 
-    def _check_complete(self, record: Record[Batch]) -> None:
-        if not record.is_complete:
-            raise NotServing(
-                f"a member of {ROLES[not self.shop]} is away, and may have got the "
-                "next elements already"
-            )
+    async def _load_from_all(self) -> Record[Batch]:
+        """Return the record, unless a member may have a later one that it hides."""
+        if await self.store.node.trial_commits.flush_replicas():
+            record = await self._load()
+            if record.is_complete:
+                return record
+        raise NotServing(
+            f"a member of {ROLES[not self.shop]} is away, or its disk fails, and it "
+            "may have got the next elements already"
+        )
 
     async def would_accept(self, call: WouldAccept) -> None:
         await self.store.run(self._on_list(b"LLEN"))  # Fails for another type.
@@ -231,11 +233,10 @@ class QueueEnd:
 
     async def accept(self, call: Accept) -> list[Batch]:
         record, batch = await self._load(), replace(call.batch, digests=[])
-        received = _latest(record.values)
-        if all(one.id != batch.parent for one in received):
-            return received
-        if call.needs_all:
-            self._check_complete(record)
+        if call.needs_all and _follows(batch, record):
+            record = await self._load_from_all()
+        if not _follows(batch, record):
+            return _latest(record.values)
         await self._save(record, [batch], self._on_list(b"LPUSH", *call.elements))
         return [batch]
 
@@ -244,6 +245,10 @@ def _latest(batches: list[Batch]) -> list[Batch]:
     """Return the batches with the highest number; an empty batch if there is none."""
     number = max((batch.number for batch in batches), default=0)
     return [batch for batch in batches if batch.number == number] or [Batch()]
+
+
+def _follows(batch: Batch, record: Record[Batch]) -> bool:
+    return any(one.id == batch.parent for one in _latest(record.values))
 
 
 def _likely_count(call: Offer, removed: list[int], unconfirmed: list[Batch]) -> int:

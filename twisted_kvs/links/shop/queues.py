@@ -21,8 +21,8 @@ one has lost writes, as in a restore.  The queue then holds: ``run`` raises
 ``WritesMissing`` until an operator chooses to go on.
 
 An id is not enough if the target has several nodes, because the only node with the
-batch may be dead.  So a repeated batch waits up to ``AWAY_S`` for absent members.
-If that node stays away for longer, the batch can arrive twice.
+batch may be dead, or still be writing it to a stalled disk.  So a repeated batch waits
+up to ``AWAY_S`` for such members.  If one takes longer, the batch can arrive twice.
 
 ``Link`` (``link.py``) makes a ``Queue`` for each ``--send`` and ``--receive``, at the
 shop's primary, and calls ``run`` again after each error.  This module does no I/O.

@@ -74,7 +74,8 @@ class PeerParts(Parts):
         IncomingPushes(
             replication.push_receiver, replication.compactor, reading.events
         ).register(answerers)
-        TrialCommits(replica, committer).register(answerers)
+        self.trials = TrialCommits(members, replica, committer, replication.probes)
+        self.trials.register(answerers)
         replication.gossip.register(answerers)
         replication.delta_sender.register(answerers)
         replication.polls.register(answerers)
