@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
 from tests.simulation.command import ask
+from twisted_kvs.links.shop.link import Link
 from twisted_kvs.simulation.histories import Plan, run
 from twisted_kvs.simulation.knobs import LINK_KNOBS
 from twisted_kvs.simulation.link_drawing import draw_links
@@ -109,6 +112,22 @@ class LineTests(SynchronousTestCase):
             "slow_line kbit=100000 proxy='strict'; "
             "add_to rule='sales' count=1 size=1200000"
         )
+
+    def test_a_link_that_is_stopped_while_it_starts(self) -> None:
+        """It does not run beside the link of the next primary."""
+        history = parse("fill node=n0; wait seconds=1; end_all_faults; wait seconds=10")
+        shop = Plan(seed=1, nodes=3, k=3, commit_ms=5, history=())
+        started: set[object] = set()
+        report = Link._report
+
+        async def note(link: Link, *args: Any) -> None:
+            if link.world.now() > 12:
+                started.add(link)
+            await report(link, *args)
+
+        self.patch(Link, "_report", note)
+        run(Plan(seed=0, nodes=1, k=1, shops=(shop,), history=history))
+        self.assertEqual(len(started), 1)
 
     def test_one_item_of_a_large_collection(self) -> None:
         play(

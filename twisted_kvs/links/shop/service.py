@@ -94,8 +94,8 @@ class LinkService(TimerService):
             self._run(self._start(self._office))
 
     def _run(self, loop: Coroutine[Any, Any, None]) -> Deferred[None]:
-        self._loops = [one for one in self._loops if not one.called]
-        self._loops.append(running := ensureDeferred(loop))
+        running = ensureDeferred(loop)  # It may call this method before it waits.
+        self._loops = [*(one for one in self._loops if not one.called), running]
         return running.addErrback(self._restart_after)
 
     async def _start(self, office: RemoteOffice) -> None:
