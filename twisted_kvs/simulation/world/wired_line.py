@@ -237,7 +237,8 @@ class WiredLine:
         name = self._hosts[int(number)] if network == "192.0.2" else host
         call = self.callLater(wait_s, self._connect, name, factory)
         connector = SimpleNamespace(
-            stopConnecting=lambda: call.cancel() if call.active() else None
+            stopConnecting=lambda: call.cancel() if call.active() else None,
+            getDestination=lambda: IPv4Address("TCP", host, port),
         )
         factory.startedConnecting(connector)
         return connector
