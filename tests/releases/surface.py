@@ -97,6 +97,7 @@ def describe() -> set[str]:
     case.cluster, case.names = world.cluster, [Name(name) for name in world.names]
     plain = SimpleNamespace(required=False)
     certificates = SimpleNamespace(expires=lambda: 1.0, files=plain, server=None)
+    certificates.server_for_shops = None
     certificates.metrics = lambda: Certificates.metrics(cast(Any, certificates))
     case.certificates = cast(Certificates, certificates)
     site = case.port_of(0)
