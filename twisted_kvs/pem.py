@@ -37,7 +37,7 @@ _BLOCK = re.compile(
 )
 _CERTIFICATES = b"CERTIFICATE", b"TRUSTED CERTIFICATE", b"X509 CERTIFICATE"
 _BESIDE_CERTIFICATES = b"PRIVATE KEY", b"PARAMETERS", b"CRL"
-"""The ends of the labels of blocks that nobody takes for a CA."""
+"""A PEM block is no CA, and is skipped, if its label ends in one of these."""
 _DER = b"\x06\x03\x55\x04"
 """Each name in a binary certificate has this start of an object identifier."""
 _REMAINS = re.compile(rb"\B-(?:BEGIN|END) |^MI[IG][A-Za-z0-9+/]{57}", re.MULTILINE)

@@ -48,7 +48,8 @@ def wait_for_shops(
             return
         if "for_all" not in answer:
             announce(
-                f"{client.node} is too old to tell whether a shop dials only {node}"
+                f"{client.node} runs an older release, so it cannot check whether "
+                f"a shop dials only {node}"
             )
             return
         addresses = {name: addresses_of(one) for name, one in shops.items()}

@@ -122,7 +122,7 @@ def _counted_now(
 
 
 def _note_preview(client: Client, links: list[Fields], held: list[Fields]) -> None:
-    """Tell the cluster which holds of some links the operator gets to see."""
+    """Store in the cluster the ids of the holds that this preview shows."""
     if any(hold.get("is_promise") for link in held for hold in holds_of(link)):
         ids: dict[str, list[str]] = {link["name"]: [] for link in links}
         ids |= {link["name"]: [hold["id"] for hold in holds_of(link)] for link in held}

@@ -95,11 +95,11 @@ class Flow:
 
     def lacking(self, rule: Rule | None) -> str:
         """Return what the flow has yet to do; ``rule`` is None if it is dropped."""
-        raise NotImplementedError
+        raise NotImplementedError  # MirrorFlow and QueueFlow implement it.
 
     def overdue(self, before: float) -> list[bytes]:
         """Return the keys or elements that the target lacks since ``before``."""
-        raise NotImplementedError
+        raise NotImplementedError  # MirrorFlow and QueueFlow implement it.
 
     def must_be_counted(self, overdue: list[bytes], *, is_exact: bool) -> bool:
         """Whether the source must show that some of these wait."""
