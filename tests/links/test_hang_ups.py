@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from twisted.internet.defer import ensureDeferred
+
 from tests.links import chain
 from tests.links.status_cases import StatusCase
 from twisted_kvs.core.keys.link_rules import LinkRules
 from twisted_kvs.links.calls.reports import REPORT_S
+from twisted_kvs.links.node_links import NodeLinks
 from twisted_kvs.simulation.world import wired_line
 from twisted_kvs.simulation.world.wire import Wire
 
@@ -68,6 +71,57 @@ class HangUpTests(StatusCase):
         for end in self.shop, self.office:
             self.assertEqual(self.link(end).state, "cut")
 
+    def assert_behind_until_a_cut(self) -> None:
+        for _ in range(45):
+            self.advance(1)
+            self.assertEqual(self.link(self.office).state, "behind")
+        self.chain.cut_line()
+        self.advance(11)
+        for end in self.shop, self.office:
+            self.assertEqual(self.link(end).state, "cut")
+
+    def test_a_paused_shop(self) -> None:
+        for rules in chain.RULES, SENDS:
+            self.start(rules)
+            self.chain.set(paused=True)
+            self.assert_behind_until_a_cut()
+
+    def test_a_shop_whose_only_stream_is_behind(self) -> None:
+        """Its orders would else be "live, 0 waiting" for 75 s after the cut."""
+        self.start(LinkRules("shop7", receive=("jobs",), send=("orders",)))
+        self.shop("SET", "jobs", "no list")
+        self.office("LPUSH", "shop7:jobs", "label")
+        self.chain.reach("behind", end=self.office)
+        self.assert_behind_until_a_cut()
+
+    def test_a_restart_of_head_office_while_the_shop_leaves(self) -> None:
+        """The names that the former process has stored do not keep the shop live."""
+        for nodes in 1, 2:  # The second one is a proxy.
+            self.start(office_nodes=nodes, k=1)
+            self.chain.dials = nodes - 1
+            self.chain.stop_link(self.shop.nodes()[0])
+            self.chain.reach("live", end=self.office)
+            self.advance(8)
+            self.office.kill()
+            self.chain.cut_line()
+            self.office.start()
+            for node in self.office.nodes():
+                self.office.links(node).refresh_statuses()
+            self.advance(8)
+            for node in self.office.nodes():
+                survey = self.office.links(node).status(shows_keys=True)
+                [link] = self.chain.machines.wait(ensureDeferred(survey), limit_s=5)
+                self.assertEqual(link.state, "cut")
+
+    def test_a_cluster_without_shops_stores_no_names(self) -> None:
+        self.start()
+        [node] = self.chain.start_test_node().nodes()
+        self.advance(3)
+        before = dict(node.replica.durable.vv)
+        NodeLinks(node, None).refresh_statuses()
+        self.advance(3)
+        self.assertEqual(node.replica.durable.vv, before)
+
     def test_a_stream_that_moves_to_another_node_is_no_cut(self) -> None:
         """A check opens the streams anew, and a balancer chooses another node."""
         self.start(office_nodes=2)
@@ -82,11 +136,3 @@ class HangUpTests(StatusCase):
         self.start(SENDS, older="office")
         self.stays_live(20)
         self.assertEqual(self.chain.streams, {})
-
-    def test_a_paused_shop_is_not_cut(self) -> None:
-        for rules in chain.RULES, SENDS:
-            self.start(rules)
-            self.chain.set(paused=True)
-            for _ in range(70):
-                self.advance(1)
-                self.assertEqual(self.link(self.office).state, "behind")

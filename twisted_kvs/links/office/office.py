@@ -294,7 +294,7 @@ class Office:
             if (version := self._versions.get(page)) is None:
                 version = self._versions[page] = await self.registry.version()
             if version != checked_version:
-                if refusal := (await self.registry.shop_of(token)).refusal(call.rule):
+                if refusal := _refusal(await self.registry.shop_of(token), call):
                     raise refusal
                 checked_version = version
             return page
@@ -336,11 +336,18 @@ def _parse_call_of(shop: Shop, text: bytes) -> Call[Any]:
     assert isinstance(call, RuleCall), call
     # These touch only a batch in the shop's own record of the rule.
     settles = isinstance(call, LastReceived | Confirm) and not shop.is_paused
-    if (refusal := shop.refusal(call.rule)) and not (settles and _is_valid(call.rule)):
+    if (refusal := _refusal(shop, call)) and not (settles and _is_valid(call.rule)):
         raise refusal
     if isinstance(call, Accept) and shop.has_added_since(call.rule, call.added_by):
         raise Forbidden(f"the rule '{call.rule}' was dropped, and added again")
     return call
+
+
+def _refusal(shop: Shop, call: RuleCall[Any]) -> KVSError | None:
+    """A paused shop may keep an empty stream, so that its hang-up still shows."""
+    if isinstance(call, Follow) and call.is_empty and call.rule in shop.rules():
+        return None
+    return shop.refusal(call.rule)
 
 
 def _is_valid(rule: Rule) -> bool:

@@ -26,6 +26,7 @@ from twisted.internet.task import deferLater
 
 from twisted_kvs.core.errors import KVSError, NotServing
 from twisted_kvs.core.messages.requests import Write
+from twisted_kvs.core.messages.results import Read
 from twisted_kvs.links.calls.mirrors import Page
 from twisted_kvs.links.calls.reports import STREAMS_PROTOCOL
 from twisted_kvs.links.ends.mirrors import CHECKPOINT_S
@@ -74,14 +75,23 @@ class Presence:
         now, self._is_storing = self._runtime.now(), True
         self._named_until = {s: at for s, at in self._named_until.items() if at > now}
         names = {*self._streams, *self._named_until}
-        if names != self._stored:
-            value = msgspec.json.encode(sorted(names))
-            with suppress(KVSError):  # The next survey tries again.
-                await self._store.write(Write(_key(self._store.node.me), value))
-                self._stored = names
+        with suppress(KVSError):  # The next survey tries again.
+            await self._write(names)
         self._is_storing = False
         if self._named_until or self._streams.keys() != names:
             self.store_soon()
+
+    async def _write(self, names: set[str]) -> None:
+        key = _key(self._store.node.me)
+        # Read first, so that a cluster without shops never gets the key.
+        if self._stored is None and not names:
+            read = await self._store.read(key)
+            if not _names(read):
+                self._stored = names if read.fresh else None
+                return
+        if names != self._stored:
+            await self._store.write(Write(key, msgspec.json.encode(sorted(names))))
+            self._stored = names
 
     async def streaming(self) -> set[str] | None:
         """Return the shops that a live member names; None if that is unknown."""
@@ -89,8 +99,7 @@ class Presence:
         if node.protocol.version < STREAMS_PROTOCOL:
             return None
         for member in sorted(node.members.alive()):
-            stored = value_of(await self._store.read(_key(member)))
-            names.update(decoded(stored, list[str]) or ())
+            names.update(_names(await self._store.read(_key(member))))
         return names
 
 
@@ -112,6 +121,10 @@ class Heartbeats:
     def close(self) -> None:
         if self._wait is not None:
             self._wait.cancel()
+
+
+def _names(read: Read) -> list[str]:
+    return decoded(value_of(read), list[str]) or []
 
 
 def _key(member: str) -> str:

@@ -3,7 +3,8 @@ Keeps a stream to head office open for a shop that only pushes and sends.
 
 Such a shop makes no call while it is idle.  Neither end would then notice a cut before
 the next report, and both would say "live".  The end of a stream tells them at once
-(``office/presence.py``).  A held rule has no stream either.  This module does no I/O.
+(``office/presence.py``).  A rule that is held, paused or behind may have no stream
+either.  This module does no I/O.
 
 The case is ``test_a_shop_that_only_sends`` in ``tests/links/test_hang_ups.py``.
 """

@@ -139,6 +139,8 @@ class Link:
         """The last answer of each end to a report."""
         self._line = Line(self.office, self.world, self._terms, self._sit_out)
         self._stream = EmptyStream(self.office, self.world, self._sit_out)
+        self._streamed_at = now
+        """When a pull or a receive was last live, or the line was cut."""
         self._tasks: list[_Task] = []
         self._heard: tuple[str, Setup | None] | None = None
         """The id of the setup (rules and addresses) in the last report to head office,
@@ -219,14 +221,16 @@ class Link:
         return self._answers.get(end) or Reported()
 
     def _rule_without_stream(self) -> Rule | None:
-        """Return a rule in force if none has a stream, and head office notes them."""
+        """Return a rule to name if none has a live stream, and head office cares."""
         rules = self.follower.rules
         if self._outage or self._answer_of(self.office).protocol < STREAMS_PROTOCOL:
             return None
-        held = {task.transfer.rule for task in self._tasks if task.hold}
-        if not all(rule.starts_at_shop or rule in held for rule in rules):
+        # A rule that is behind is usually live again before a connection would pay.
+        may_stream = not all(rule.starts_at_shop for rule in rules)
+        if may_stream and self.world.now() - self._streamed_at < BEHIND_S:
             return None
-        return next((rule for rule in rules if not self._pause_reason(rule)), None)
+        # Prefer a rule that head office does not refuse.
+        return min(rules, key=lambda rule: bool(self._pause_reason(rule)), default=None)
 
     # Changing the rules.
 
@@ -443,6 +447,8 @@ class Link:
                 RuleStatus(rule, "behind", why[:TEXT_MAX], more_may_wait=True)
                 for rule, why in self.follower.refused.items()
             ]
+            if self._outage or _has_live_stream(rules):
+                self._streamed_at = world.now()
             news = self._news(end, rules)
             is_due = world.now() >= next_report_at or (is_office and self._outage)
             if news != last_news or is_due:
@@ -571,17 +577,14 @@ class Link:
             setup_id=setup_id,
             obstacle=self._setup_obstacle(),
             allow=self.follower.allowance.prefixes,
-            has_stream=not is_shop and self._has_stream(rules),
+            has_stream=not is_shop
+            and (self._stream.is_open or _has_live_stream(rules)),
             addresses=self.router.addresses,
             ca_id=self.router.ca_id,
         ).moved_to(self.world.wall_s())
         if self.world.now() - self._report_refused_at > REFUSAL_S:
             self._report_bytes_max = REPORT_BYTES_MAX
         return report if is_shop else report.shortened(self._report_bytes_max)
-
-    def _has_stream(self, rules: list[RuleStatus]) -> bool:
-        streamed = [one.state for one in rules if not one.rule.starts_at_shop]
-        return self._stream.is_open or "live" in streamed
 
     def _hear(self, end: End, report: Report, answer: Reported) -> None:
         """
@@ -622,6 +625,10 @@ class Link:
         for status in after:
             if _gist(status) not in known:
                 self.on_change(status)
+
+
+def _has_live_stream(rules: list[RuleStatus]) -> bool:
+    return any(one.state == "live" for one in rules if not one.rule.starts_at_shop)
 
 
 def _with_backlog(status: RuleStatus, task: _Task) -> RuleStatus:
