@@ -32,6 +32,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from functools import lru_cache
 from typing import NamedTuple
 
 from twisted_kvs.core.errors import BadName
@@ -62,6 +63,7 @@ class Members(NamedTuple):
         return (*left_out, *sorted(named.intersection(self.former)))
 
 
+@lru_cache(maxsize=1024)  # Each report asks for the same few.
 def node_at(url: str) -> str:
     """Return the name that a node with this URL would have; empty if none could."""
     scheme, _, address = url.partition("://")
