@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+from contextlib import closing
 from functools import partial
 from random import Random
 
@@ -12,6 +13,7 @@ from twisted.internet.defer import ensureDeferred
 from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.errors import BadCheckpoint, NotServing
+from twisted_kvs.core.messages.exports import ExportOptions
 from twisted_kvs.core.messages.requests import NOW, WatchOptions
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.requests.feed import watching
@@ -194,8 +196,8 @@ class WatchTests(ClusterCase):
             self.assertEqual(reader.lines[0]["type"], "reset")
             self.assertEqual(reader.copy, {"kept": 1})
 
-    def test_a_write_that_is_given_up_while_the_reader_waits(self) -> None:
-        """The node's version vector then covers the write, but the node lacks it."""
+    def lose_a_write(self) -> str:
+        """Return a checkpoint with a write that node 1 is about to give up."""
         self.start(lost_after_s=1)
         injector = self.simulation.injector
         injector.partition(0b0001)
@@ -206,9 +208,21 @@ class WatchTests(ClusterCase):
         injector.heal()
         self.cluster.advance(5)
         self.node(1).replication.lost_writes.note_unmet_read(lost)
-        reader = Reader(self, 1, since=checkpoint, ends=True)
+        return checkpoint
+
+    def test_a_write_that_is_given_up_while_the_reader_waits(self) -> None:
+        """The node's version vector then covers the write, but the node lacks it."""
+        reader = Reader(self, 1, since=self.lose_a_write(), ends=True)
         self.assertTrue(self.node(1).replica.durable.cuts)
         self.assertEqual(reader.lines[0]["type"], "reset")
+
+    def test_a_write_that_is_given_up_while_a_backup_waits(self) -> None:
+        """An incremental backup would keep the write, so the backup is a full one."""
+        options = ExportOptions(since=self.lose_a_write())
+        opening = self.node(1).export(options, EMPTY_PAYLOAD)
+        with closing(self.cluster.wait(opening, limit_s=30)) as export:
+            self.assertTrue(self.node(1).replica.durable.cuts)
+            self.assertTrue(export.opened.reset)
 
     def test_isolated_proxy_refuses(self) -> None:
         """A proxy that reaches no replica refuses readers."""
