@@ -63,7 +63,7 @@ from twisted_kvs.links.calls.mirrors import (
     Updated,
 )
 from twisted_kvs.links.calls.queues import Batch, LastReceived, Offer, Offered
-from twisted_kvs.links.calls.reports import Report, Reported
+from twisted_kvs.links.calls.reports import Addresses, Report, Reported
 from twisted_kvs.links.fleet.allowance import Allowance
 from twisted_kvs.links.fleet.follower import Follower, Learned
 from twisted_kvs.links.shop.dialling.remote_office import ANSWER_S, CONNECT_S
@@ -316,9 +316,8 @@ async def _run(address: str, count: int, *, are_alike: bool) -> None:
             first, office.shared = ends[0][0], shared
             shop.stored, shop.has_large_value = {**first.stored}, first.has_large_value
         follower = Follower(Allowance(token.rules, ()), _Memory())
-        link = Link(
-            follower, shop, office, FixedRoute(), world, spawn, office.use_token, id
-        )
+        route = FixedRoute(Addresses((f"https://{address}",)))
+        link = Link(follower, shop, office, route, world, spawn, office.use_token, id)
         spawn(link.run())
         new_max = 1 if are_alike and number < 2 else NEW_MAX
         while len(ends) >= new_max and _count_behind(ends, tasks) >= new_max:

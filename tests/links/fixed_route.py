@@ -1,15 +1,19 @@
-"""The router of a link that does not dial, and so has no addresses."""
+"""The router of a link that does not dial."""
 
 from __future__ import annotations
 
-from twisted_kvs.links.calls.reports import Route
+from dataclasses import dataclass
+
+from twisted_kvs.links.calls.reports import Addresses, Route
 
 
+@dataclass
 class FixedRoute:
     """A ``Router`` that ignores each route."""
 
+    addresses: Addresses | None = None
+    """Without them, head office takes the shop for one of 0.9.0."""
     obstacle = ca_id = ""
-    addresses = None
 
     async def load(self) -> None:
         """Do nothing, since nothing is stored."""
