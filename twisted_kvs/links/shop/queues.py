@@ -33,6 +33,7 @@ The cases are ``test_a_late_batch`` and ``test_a_failover_of_the_target`` in
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import closing
 from dataclasses import dataclass, field
@@ -41,11 +42,14 @@ from twisted_kvs.core.errors import (
     BadRequest,
     CapReached,
     KVSError,
+    NotServing,
+    PeerError,
     StorageFull,
     TooLarge,
+    Unanswered,
     WritesMissing,
 )
-from twisted_kvs.links.calls.ends import Feed
+from twisted_kvs.links.calls.ends import Closed, Feed
 from twisted_kvs.links.calls.queues import (
     ELEMENTS_MAX,
     Accept,
@@ -63,6 +67,9 @@ from .transfer import FRESH_S, Transfer, retry_after_s
 AWAY_S = 30.0
 """How long a batch that may have arrived waits for a member of the target that is away.
 Then the batch is sent again, and arrives twice if only that member has it."""
+LOST_ANSWERS_MAX = 8
+"""After so many tries without an answer, that wait begins without a refusal.  A web
+server before head office may replace each refusal by a page of its own."""
 IDLE_S = 300.0
 """An idle queue compares its two ends this often, to notice a restore."""
 ASK_FIRST_S, ASK_MAX_S = 0.5, {"receive": 2.0, "send": 30.0}
@@ -70,6 +77,31 @@ ASK_FIRST_S, ASK_MAX_S = 0.5, {"receive": 2.0, "send": 30.0}
 doubles up to a limit; a ``--send`` queue asks over the line."""
 RESEND_MIN_S = 5.0
 _REFUSALS = BadRequest, TooLarge, CapReached, StorageFull
+_MAY_HAVE_ARRIVED = PeerError, Closed, Unanswered
+
+
+@dataclass
+class _Wait:
+    """
+    The wait of a repeated batch for a member of the target.
+
+    It begins when the target misses a member, so that a cut of the line does not use it
+    up.  Lost answers do not prolong it, or it would never end on a bad line.  But if a
+    try after its end may have arrived, the batch needs a new wait.
+    """
+
+    number: int = 0
+    """The number of the batch."""
+    until: float = math.inf
+    lost_answers: int = 0
+
+    def begin(self, now: float) -> None:
+        self.until = min(self.until, now + AWAY_S)
+
+    def note_lost_answer(self, now: float) -> None:
+        self.lost_answers += 1
+        if self.lost_answers >= LOST_ANSWERS_MAX:
+            self.begin(now)
 
 
 @dataclass
@@ -108,9 +140,7 @@ class Queue(Transfer):
         super().__post_init__()
         self._hold = Hold("")
         self._settling_since: float | None = None
-        self._repeated_number: int | None = None
-        """The number of the batch that was last offered again."""
-        self._repeated_since = self._offered_at = 0.0
+        self._wait, self._offered_at = _Wait(), 0.0
         self._count_max = ELEMENTS_MAX
         self._refusal: _Refusal | None = None
         self._retried: _Refusal | None = None
@@ -197,15 +227,25 @@ class Queue(Transfer):
         return offered
 
     async def _deliver(self, batch: Batch, offered: Offered) -> list[Batch]:
-        now, needs_all = self.world.now(), False
-        if offered.is_repeat:
-            if self._repeated_number != batch.number:
-                self._repeated_number, self._repeated_since = batch.number, now
-            needs_all = now - self._repeated_since < AWAY_S
-        received = await self.target.ask(
-            Accept(self.rule, batch, offered.elements, needs_all, self.added_by)
-        )
-        self._repeated_number = None
+        now, wait = self.world.now(), self._wait
+        if wait.number != batch.number:
+            wait = self._wait = _Wait(batch.number)
+        needs_all = offered.is_repeat and now < wait.until
+        try:
+            received = await self.target.ask(
+                Accept(self.rule, batch, offered.elements, needs_all, self.added_by)
+            )
+        except NotServing:
+            if needs_all:
+                wait.begin(now)
+            raise
+        except _MAY_HAVE_ARRIVED:
+            if needs_all:
+                wait.note_lost_answer(now)
+            else:
+                self._wait = _Wait()
+            raise
+        self._wait = _Wait()
         self._count_max = min(2 * self._count_max, ELEMENTS_MAX)
         is_fresh = self.world.now() - self._offered_at < FRESH_S
         self._advance(is_done=is_fresh and offered.waiting <= len(offered.elements))
