@@ -9,6 +9,7 @@ from tests.links.status_cases import StatusCase
 from twisted_kvs.core.keys.link_rules import LinkRules
 from twisted_kvs.links.calls.reports import REPORT_S
 from twisted_kvs.links.node_links import NodeLinks
+from twisted_kvs.links.status import LinkStatus
 from twisted_kvs.simulation.world import wired_line
 from twisted_kvs.simulation.world.wire import Wire
 
@@ -111,6 +112,7 @@ class HangUpTests(StatusCase):
             for node in self.office.nodes():
                 survey = self.office.links(node).status(shows_keys=True)
                 [link] = self.chain.machines.wait(ensureDeferred(survey), limit_s=5)
+                assert isinstance(link, LinkStatus)
                 self.assertEqual(link.state, "cut")
 
     def test_a_cluster_without_shops_stores_no_names(self) -> None:
