@@ -113,6 +113,12 @@ class LineTests(SynchronousTestCase):
             "add_to rule='sales' count=1 size=1200000"
         )
 
+    def test_a_listing_of_binary_values(self) -> None:
+        """The checker of sessions judges the keys that the clients of links write."""
+        adds = (f"add_to rule='prices' count=9 size={n}" for n in (0, 50, 150_000))
+        done = play("; ".join([*adds, "visit end='office'; list node=n0"]))
+        self.assertEqual(done.events["listed"], 1)
+
     def test_a_link_that_is_stopped_while_it_starts(self) -> None:
         """It does not run beside the link of the next primary."""
         history = parse("fill node=n0; wait seconds=1; end_all_faults; wait seconds=10")

@@ -31,6 +31,7 @@ from twisted_kvs.core.messages.options import RequestOptions
 from twisted_kvs.core.messages.requests import Operation
 from twisted_kvs.core.messages.requests import Write as RequestedWrite
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload, before
+from twisted_kvs.core.queries.listing import PAGE_BYTES_MAX
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import content_view, is_binary
 from twisted_kvs.core.versions import visible
@@ -184,7 +185,7 @@ class ReadChecks:
         found = self._fields_by_key(request, answer)
         crdts = {key: found[key] for key in found if key in self._oracle.crdt_keys}
         shown = {
-            key: self._writes(fields, session.payload) if fields else []
+            key: self._writes(key, fields, session.payload) if fields else []
             for key, fields in found.items()
             if key not in crdts
         }
@@ -359,7 +360,10 @@ class ReadChecks:
         }
         keys = self._listable(request)
         if msgspec.json.decode(fields["next"]) is not None:
-            assert len(found) == request.options.read.selection.limit, answer
+            # Only the values of links can fill a page; base64 does not double them.
+            may_be_full = 2 * sum(map(self._bytes_max, keys)) > PAGE_BYTES_MAX
+            limit = request.options.read.selection.limit
+            assert len(found) == limit or (found and may_be_full), answer
             keys = [key for key in keys if key <= max(found)]
         assert list(found) == sorted(found.keys() & set(keys)), answer
         self._events["listed"] += 1
@@ -425,9 +429,13 @@ class ReadChecks:
             return _json(fields["base64"], type=bytes) == content_view(shown)
         return bool(_json(shown) == _json(fields["value"]))
 
-    def _writes(self, fields: Fields, payload: Payload) -> list[Dot]:
+    def _writes(self, key: str, fields: Fields, payload: Payload) -> list[Dot]:
         """Return the dots of the writes from which a plain value may come."""
-        writes = [self._oracle.writes[d] for d in self.values[bytes(fields["value"])]]
+        oracle = self._oracle
+        if "value" in fields:
+            writes = [oracle.writes[d] for d in self.values[bytes(fields["value"])]]
+        else:  # The clients of links also write binary values, and large ones.
+            writes = [w for w in oracle.by_key[key] if self._shows(fields, w.value)]
         return self._check_shown(writes, fields, payload)
 
     def _check_shown(
@@ -440,7 +448,7 @@ class ReadChecks:
         text = msgspec.json.decode(fields["timestamp"], type=str)
         dots = [write.dot for write in writes if stamp_of(write.ts) == text]
         with checking("sessions"):
-            assert dots, f"no write of {bytes(fields['value'])!r} has timestamp {text}"
+            assert dots, f"no write of the value in {fields} has timestamp {text}"
             known = [d for d in dots if leq(self._oracle.upto([d]), payload.vector)]
             assert known, "a payload must name what was shown"
         with checking("durability"):
