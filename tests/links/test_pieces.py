@@ -185,6 +185,7 @@ class DownloadTests(PiecesCase):
             (PULL, Load(PUSH), BadRequest),
             (SEND, Offer(SEND, [], "id"), Forbidden),
             (PULL, Follow(Rule("pull", "other:")), Forbidden),
+            (SEND, Follow(SEND, is_empty=True), BadRequest),
         ):
             fetch = FetchPiece(rule, "id", Raw(msgspec.json.encode(call)))
             self.assertRaises(error, self.ask, fetch)

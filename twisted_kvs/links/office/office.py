@@ -260,6 +260,8 @@ class Office:
             isinstance(call, RuleCall)
             and call.is_repeatable
             and call.rule == fetch.rule
+            # An empty stream needs no right to read, and has no pieces.
+            and not (isinstance(call, Follow) and call.is_empty)
         ):
             raise BadRequest("only a read of the same rule is answered in pieces")
         if isinstance(call, Follow):
