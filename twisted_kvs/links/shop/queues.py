@@ -95,13 +95,11 @@ class _Wait:
     until: float = math.inf
     lost_answers: int = 0
 
-    def begin(self, now: float) -> None:
-        self.until = min(self.until, now + AWAY_S)
-
-    def note_lost_answer(self, now: float) -> None:
-        self.lost_answers += 1
-        if self.lost_answers >= LOST_ANSWERS_MAX:
-            self.begin(now)
+    def note(self, error: KVSError, now: float) -> None:
+        """Note how a try has failed that needed all members."""
+        self.lost_answers += isinstance(error, _MAY_HAVE_ARRIVED)
+        if isinstance(error, NotServing) or self.lost_answers >= LOST_ANSWERS_MAX:
+            self.until = min(self.until, now + AWAY_S)
 
 
 @dataclass
@@ -139,7 +137,7 @@ class Queue(Transfer):
     def __post_init__(self) -> None:
         super().__post_init__()
         self._hold = Hold("")
-        self._settling_since: float | None = None
+        self._former_wait = _Wait()
         self._wait, self._offered_at = _Wait(), 0.0
         self._count_max = ELEMENTS_MAX
         self._refusal: _Refusal | None = None
@@ -198,14 +196,17 @@ class Queue(Transfer):
     ) -> None:
         now = self.world.now()
         for queue, forget in [*self.former.items()]:
-            self._settling_since = self._settling_since or now
-            needs_all = now - self._settling_since < AWAY_S
-            if conflict := await queue.settle(needs_all=needs_all):
+            try:
+                conflict = await queue.settle(needs_all=now < self._former_wait.until)
+            except KVSError as error:
+                self._former_wait.note(error, now)
+                raise
+            if conflict:
                 await self._offer(received, None)  # The hold counts the list.
                 self._resolve_conflict(*conflict, choices)
                 await forget()
                 self.former.pop(queue, None)
-        self._settling_since = None
+        self._former_wait = _Wait()
 
     async def _offer(self, received: list[Batch], overrides: str | None) -> Offered:
         refused = self._refusal.batch_id if self._refusal else ""
@@ -235,14 +236,10 @@ class Queue(Transfer):
             received = await self.target.ask(
                 Accept(self.rule, batch, offered.elements, needs_all, self.added_by)
             )
-        except NotServing:
+        except KVSError as error:
             if needs_all:
-                wait.begin(now)
-            raise
-        except _MAY_HAVE_ARRIVED:
-            if needs_all:
-                wait.note_lost_answer(now)
-            else:
+                wait.note(error, now)
+            elif isinstance(error, _MAY_HAVE_ARRIVED):
                 self._wait = _Wait()
             raise
         self._wait = _Wait()
