@@ -48,11 +48,12 @@ class QueueHistoryTests(SynchronousTestCase):
         """
         ``--queues`` combines with all other modes, and the report names the flags.
         """
-        flags = " ".join(f"--{name}" for name in MODES)
+        modes = tuple(name for name in MODES if name != "links")  # It has no groups.
+        flags = " ".join(f"--{name}" for name in modes)
         status, output = ask("--runs", "1", "--seed", "1", *flags.split())
         self.assertEqual(status, 0, output)
         self.assertIn("queues: replicas", output)
-        order = RunOptions(seed=1, runs=1, modes=tuple(MODES))
+        order = RunOptions(seed=1, runs=1, modes=modes)
         self.assertIn(flags, command(order, 1))
 
     def test_healthy_sites_are_no_excuse(self) -> None:

@@ -11,6 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
 from tests.simulation.excuses.excuse_case import ExcuseCase
+from tests.simulation.test_links import play
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.core.errors import Overloaded, Removed, SlowDisk, Unanswered
 from twisted_kvs.core.replica.records.executed import ExecutedRequests
@@ -304,6 +305,11 @@ class CountTests(ExcuseCase):
         far.step(("empty_from_both_sides", 0))
         far.step(("use_majority_keys", 0))
         counts = simulation.testbed.verdicts.counts + far.testbed.verdicts.counts
+        linked = play(
+            "write_key rule='sales' name='a' kind='hash'; add_to rule='orders'; "
+            "wait seconds=12"
+        )
+        counts += linked.testbed.verdicts.counts
         counted = {name.partition(":")[0] for name, _ in counts}
         # A logged error fails the run, whatever has happened.
         self.assertEqual(counted - {"strict histories"}, set(CHECKERS) - {"errors"})
