@@ -8,35 +8,17 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
 from tests.simulation.command import ask
+from tests.simulation.link_histories import play
 from twisted_kvs.links.shop.link import Link
 from twisted_kvs.simulation.histories import Plan, run
-from twisted_kvs.simulation.knobs import LINK_KNOBS
 from twisted_kvs.simulation.link_drawing import draw_links
 from twisted_kvs.simulation.modes import MODES
 from twisted_kvs.simulation.notation import parse, spell
 from twisted_kvs.simulation.runner import RunOptions, plan_of
-from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.testbed import OPERATIONS
 
 HEARD = "wait seconds=8"
 """Longer than a shop needs to hear of a change."""
-
-
-def play(
-    history: str, *, nodes: int = 1, tiny: bool = False, seed: int = 0
-) -> Simulation:
-    """
-    Run a history of one shop, and settle.
-
-    :param nodes: how many the shop has.
-    :param tiny: whether a few small keys take the paths of many large ones.
-    """
-    knobs = ("graves_min", 1), *(LINK_KNOBS.items() if tiny else ())
-    operations = parse(f"settle; {history}")
-    shop = Plan(seed=seed + 1, nodes=nodes, k=nodes, knobs=knobs, history=())
-    return run(
-        Plan(seed=seed, nodes=1, k=1, knobs=knobs, shops=(shop,), history=operations)
-    )
 
 
 class DrawTests(SynchronousTestCase):

@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
 from tests.simulation.excuses.excuse_case import ExcuseCase
-from tests.simulation.test_links import play
+from tests.simulation.link_histories import play
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.core.errors import Overloaded, Removed, SlowDisk, Unanswered
 from twisted_kvs.core.replica.records.executed import ExecutedRequests
