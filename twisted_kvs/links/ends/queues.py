@@ -210,7 +210,7 @@ class QueueEnd:
         return _latest(record.values)
 
     async def _load_from_all(self) -> Record[Batch]:
-        """Return the record, unless a member may have a later one that it hides."""
+        """Return the record; raise if a member may have a later one."""
         if await self.store.node.trial_commits.flush_replicas():
             record = await self._load()
             if record.is_complete:

@@ -221,11 +221,11 @@ class Link:
         return self._answers.get(end) or Reported()
 
     def _rule_without_stream(self) -> Rule | None:
-        """Return a rule to name if none has a live stream, and head office cares."""
+        """Return the rule for an empty stream; None if the shop needs none."""
         rules = self.follower.rules
         if self._outage or self._answer_of(self.office).protocol < STREAMS_PROTOCOL:
             return None
-        # A rule that is behind is usually live again before a connection would pay.
+        # Open no further connection for a rule that is only briefly behind.
         may_stream = not all(rule.starts_at_shop for rule in rules)
         if may_stream and self.world.now() - self._streamed_at < BEHIND_S:
             return None
