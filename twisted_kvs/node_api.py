@@ -201,9 +201,6 @@ class NodeApi(Protocol):
     def metrics(self) -> Iterator[Metric]:
         """Yield the metrics of the node's parts, with their current values."""
 
-    def follow_owner(self) -> None:
-        """Renew the reserved keys in the table of rules, from this replica's store."""
-
     def open_session(self, on_lost: Callable[[], None]) -> RedisSession:
         """Return the session for the clients of a new Redis port."""
 

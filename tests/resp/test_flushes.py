@@ -5,7 +5,6 @@ from __future__ import annotations
 from tests.selection import slow
 from twisted_kvs.commands import meter
 from twisted_kvs.requests.write import long_writes
-from twisted_kvs.resp import flushes
 from twisted_kvs.resp.commands import listings
 
 from .redis_case import RedisCase
@@ -29,7 +28,6 @@ class FlushTests(RedisCase):
         self.patch(meter, "SHORT_US_MAX", 1000)
         self.patch(long_writes, "APPLIED_MAX", 20)
         self.patch(listings, "LISTED_MAX", 7)
-        self.patch(flushes, "WRITES_MAX", 4)
         self.start(3, script_cpu_s=0.25)
         self.cluster.advance(2)
         self.line, self.other = self.connect(1), self.connect(2)
@@ -75,18 +73,3 @@ class FlushTests(RedisCase):
             for command in "EVAL", "EVAL_RO":
                 found = self.line.ask(command, FIND, 0, pattern)
                 self.assertEqual(found, self.line.ask("KEYS", pattern), pattern)
-
-    def test_client_gives_up(self) -> None:
-        """FLUSHDB ends without its client, and spares what the client writes next."""
-        [client] = self.port_of(1).shared.clients.values()
-        for sign, value in ("has_left", lambda: True), ("input_ended", True):
-            self.fill()
-            self.line.send("FLUSHDB")
-            while self.other.ask("EXISTS", "wp:0:posts"):
-                pass
-            leaving = self.patch(client, sign, value)
-            self.assertEqual(self.other.ask("GETSET", "wp:9:posts", "new"), b"old")
-            self.cluster.advance(3)
-            self.assertEqual(self.other.ask("KEYS", "*:posts"), [b"wp:9:posts"])
-            leaving.restore()
-            self.line.received()

@@ -152,11 +152,11 @@ class Evictor:
             return None
         if self._committer.is_low_on_space:
             return StorageFull(DISK_FULL)
-        # Sweep before refusing: the rows of a list that was just deleted or evicted may
-        # be all that exceeds the cap.
+        # Sweep before refusing: flushed keys, or the rows of a list that was just
+        # deleted or evicted, may be all that exceeds the cap.
         if self._evictions.can_evict:
             self._schedule()
-            if self._rows.sweep_at_cap() or not self.refuses:
+            if self._sweep() or not self.refuses:
                 return None
         protected = self._runtime.key_rules.spared_kinds()
         spared = f" ({' and '.join(protected)} are never evicted)" if protected else ""
@@ -252,6 +252,10 @@ class Evictor:
     def _over_cap_bytes(self) -> int:
         return self._readable_size.excess_bytes(self._capacity.cap_bytes)
 
+    def _sweep(self) -> bool:
+        """Remove some data that no client can read; return whether more is left."""
+        return self._compactor.clears.erase_slice() or self._rows.sweep_at_cap()
+
     def _evict_slice(self, excess: int) -> int:
         """Free some of ``excess`` bytes; return how many are left and can be freed."""
         if not excess:
@@ -260,10 +264,10 @@ class Evictor:
             return 0
         # Sweep first, so that no key is evicted to make room for the rows of a list
         # that was evicted or deleted.
-        rows = self._rows
+        rows, is_erasing = self._rows, self._replica.antichains.clears.hides
         before = rows.orphaned_bytes, rows.sealed
-        has_more = rows.sweep_at_cap()
-        is_same = before == (rows.orphaned_bytes, rows.sealed)
+        has_more = self._sweep()
+        is_same = before == (rows.orphaned_bytes, rows.sealed) and not is_erasing
         left = excess if is_same else self._over_cap_bytes()
         if left and not has_more:
             size = left + self._capacity.cap_bytes // HEADROOM_DIVISOR

@@ -173,7 +173,7 @@ class LinkedKeys:
 class LinkOwner(KeyOwner):
     """Links as the owner of keys; each node has one, also if it has no link yet."""
 
-    records, version_key = SHOPS, SHOPS_VERSION
+    own_prefix, records, version_key = RECORDS, SHOPS, SHOPS_VERSION
     forbidden = OwnedByLink
     wording = Wording(
         keys="the keys of links",

@@ -42,6 +42,17 @@ class Disk(VersionReader):
         """Read the names of keys."""
         return [key for key, _ in self.listed(first)][:count]
 
+    def crdt_keys(self, first: str, last: str) -> list[str]:
+        """Any key may have a CRDT."""
+        return [key for key, _ in self.listed(first) if key <= last]
+
+    def live_keys(
+        self, first: str, last: str, count: int, wall_us: int
+    ) -> tuple[list[str], set[str]]:
+        """All keys are in doubt."""
+        keys = self.crdt_keys(first, last)[:count]
+        return keys, set(keys)
+
     def listed(
         self, first: str, *, values: bool = True, deleted: bool = True
     ) -> Iterator[tuple[str, Outlines]]:

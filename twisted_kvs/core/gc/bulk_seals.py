@@ -77,7 +77,11 @@ class BulkSeal(NamedTuple):
 
 def is_bulk(version: Outline) -> bool:
     """Return whether a version is a bulk seal."""
-    return version.ts == SEAL_TS and version.value is not None
+    return (
+        version.ts == SEAL_TS
+        and version.value is not None
+        and version.key[0] == BULK_SEALS
+    )
 
 
 def first_counter(version: Version) -> int:

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable
+from itertools import chain
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -57,6 +58,8 @@ class KeyOwner:
 
     records = ""
     """The prefix of the keys from whose values the reservations follow."""
+    own_prefix = ""
+    """The prefix of its records and of its other state, if it has any."""
     version_key = ""
     """A key that is written together with any record, so that replicas notice."""
     follows_commits = False
@@ -126,6 +129,11 @@ class OwnedKeys:
                 if (db, name[:length]) in names:
                     return True
         return False
+
+    def names(self, database: int) -> list[bytes]:
+        """Return the reserved names and prefixes of one database."""
+        found = chain.from_iterable(self._names.values())
+        return [name for db, name in found if db == database]
 
     def refusal(self, key: str) -> Forbidden | None:
         """Return the error for a client that writes a key; None if it may write it."""

@@ -150,6 +150,12 @@ def initials(patterns: Sequence[str]) -> frozenset[str] | None:
     return frozenset([*found, *map(chr, range(ord(FIRST_PLAIN)))] if found else ())
 
 
+def fixed_beginnings(patterns: Sequence[str], database: int) -> list[bytes]:
+    """Return a prefix of the names that each pattern matches in a database."""
+    parts = map(_split, patterns)
+    return [fixed_bytes(glob.encode()) for at, glob in parts if at in (None, database)]
+
+
 def _beginning(pattern: str) -> str:
     # Stop at any byte but printable ASCII, which looks different in an encoded key.
     return re.split(rb"[^ -~]", fixed_bytes(_split(pattern)[1].encode()))[0].decode()

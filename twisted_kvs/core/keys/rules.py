@@ -25,10 +25,17 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from .databases import database_and_name
+from .databases import beginnings, database_and_name
 from .libraries import BULL, BULL_COUNTER, DOCKET, JOB_PATTERNS
 from .ownership import KeyOwner, OwnedKeys
-from .patterns import MatchingKeys, PatternSettings, initials, quote, sieve
+from .patterns import (
+    MatchingKeys,
+    PatternSettings,
+    fixed_beginnings,
+    initials,
+    quote,
+    sieve,
+)
 
 RULES_PROTOCOL = 12
 """From this protocol version on, keys are ordered by default, and libraries count."""
@@ -112,7 +119,8 @@ class KeyRules:
         self.majority_mark = zlib.crc32(ascii(marks).encode())
         """A checksum that changes with the set of majority keys."""
         sources = patterns | JOB_PATTERNS if self._knows_jobs else patterns
-        away = [*sources.majority_keys, *self.found_patterns()]
+        self._majority_patterns = *sources.majority_keys, *self.found_patterns()
+        away = [*self._majority_patterns]
         if self.usual is LOCAL:
             away += sources.ordered_keys
         some_local = local if self.has_local_keys and self.usual is ORDERED else ()
@@ -196,6 +204,17 @@ class KeyRules:
         """Whether a node never removes the value of a key to make room."""
         # An eviction asks for no votes, and its node may be partitioned unawares.
         return self.of(key).needs_majority or key in self.owned
+
+    def spared_prefixes(self, database: int) -> list[str]:
+        """
+        Return stored prefixes that all spared keys of a database have, and the state of
+        the owner.  A flush must not remove these keys unseen.
+        """
+        names = fixed_beginnings(self._majority_patterns, database)
+        names += self.owned.names(database)
+        if self.owner.own_prefix and not database:
+            names.append(self.owner.own_prefix.encode())
+        return [prefix for name in names for prefix in beginnings(database, name)]
 
     def spared_kinds(self) -> list[str]:
         """Name the kinds of spared keys that this node has."""

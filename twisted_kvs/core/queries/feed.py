@@ -16,7 +16,8 @@ Node 3 would call the reader up to date, although the reader's copy differs from
 own.  So the checkpoint also has ``seen``, the version vector (VV) of the node that made
 the page.  Node 3 ``lacks`` a write of ``seen``, and must pull it first.  If it cannot,
 the page begins with ``reset``: the reader discards its copy, and gets all keys again.
-So does a reader that may have missed deletes of which no record is left.
+So does a reader that may have missed deletes of which no record is left, or whose keys
+``FLUSHDB`` has deleted.
 
 A new feed also begins with a listing of all keys, in their order.  Then it scans the
 changes again and again.  Each scan goes by actor and counter, up to the VV that the
@@ -32,7 +33,7 @@ the node shows.
 ``docs/internals/protocol/requests.md``.
 
 Rules: R15, roles; R26, feed; R28, lost writes; R35, databases and other keys;
-R47, pages; R50, consumer groups.
+R47, pages; R50, consumer groups; R65, clears.
 """
 
 from __future__ import annotations
@@ -44,7 +45,9 @@ from twisted_kvs.core.causality import Dot, VersionVector, join, leq, restrict
 from twisted_kvs.core.crdt.contents import is_paged
 from twisted_kvs.core.crdt.sequences.consumer_groups import GROUP_ROW, count_groups
 from twisted_kvs.core.keys.databases import (
+    DATABASES,
     FIRST_PLAIN,
+    encoded_key,
     in_all_databases,
     is_encoded,
     ranges_of,
@@ -73,6 +76,7 @@ SPARSE_FACTOR = 4
 """A ``FeedPage`` examines up to this many times ``EXAMINED_MAX`` changes if few of them
 match the reader's prefix.  Otherwise a reader could not catch up while other clients
 write many keys that it does not follow."""
+_EVERY_PREFIX = "", *[encoded_key(database, b"") for database in range(DATABASES)]
 
 
 class FeedPage(NamedTuple):
@@ -196,12 +200,14 @@ class Feed:
         if self._since is not None and _is_beyond(self._since, cuts):
             self._since = self._scan_end = None
 
-    def continues(self, durable: Frontier) -> bool:
+    def continues(self, antichains: PendingSiblings, durable: Frontier) -> bool:
         """Return whether this node can report all changes since the checkpoint."""
         since = self._since
         if since is None or self.lacks(durable.vv):
             return False
-        return leq(durable.horizon, since.done)
+        prefixes = self.prefixes if self._first_key else _EVERY_PREFIX
+        is_flushed = antichains.clears.has_flushed(prefixes, since.done)
+        return leq(durable.horizon, since.done) and not is_flushed
 
     @property
     def checkpoint(self) -> Checkpoint | None:
@@ -251,7 +257,7 @@ class Feed:
         if (
             since is None
             or self.lacks(vv)
-            or (self._keeps_copy and not leq(durable.horizon, since.done))
+            or (self._keeps_copy and not self.continues(antichains, durable))
         ):
             reset, since = self._keeps_copy, Checkpoint(self.prefix, vv, vv)
             since = since._replace(after="") if reset else since
@@ -270,7 +276,7 @@ class Feed:
             # Give the same vectors to all readers that have received everything.
             since = since._replace(done=vv, seen=vv)
         self._since = since
-        keys = list(page.keys.items())
+        keys, upto = list(page.keys.items()), join(upto, antichains.clears.upto)
         return FeedPage(reset, keys, since, is_caught_up, upto, page.written_pages)
 
     def _list(

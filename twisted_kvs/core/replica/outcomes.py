@@ -146,6 +146,7 @@ class Stage:
     """For a full join: which local versions the sender has removed."""
     versions: int = 0
     bulk_seals: list[Version] = field(default_factory=list)
+    clear_keys: list[str] = field(default_factory=list)
     seals_keys: bool = False
     """Whether the stage has a single seal of a client's key."""
     executed: list[Executed] = field(default_factory=list)

@@ -49,7 +49,7 @@ from twisted_kvs.core.causality import (
 from twisted_kvs.core.errors import BadPeerMessage
 from twisted_kvs.core.gc.bulk_seals import is_bulk
 from twisted_kvs.core.gc.fence import Fence, LiveDots
-from twisted_kvs.core.keys.rows import is_internal
+from twisted_kvs.core.keys.rows import is_clear, is_internal
 from twisted_kvs.core.messages.peer import Delta
 from twisted_kvs.core.versions import Version
 
@@ -197,6 +197,7 @@ class Staging:
             stage.staged[version.actor], stage.last = version.counter, version.actor
         stage.versions += len(versions)
         stage.bulk_seals += filter(is_bulk, versions)
+        stage.clear_keys += [one.key for one in versions if is_clear(one.key)]
         self.parts_stored += 1
         return self._commits.number
 

@@ -77,6 +77,7 @@ from twisted_kvs.storage.committer import Committer
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 
 from .absence import Absence, AbsenceCompaction
+from .clear_sweeper import ClearSweeper
 from .row_sweeper import RowSweeper
 from .store_pass import CompactionGoal, CompactionPasses, Interrupted
 
@@ -114,6 +115,14 @@ class Compactor:
             self._committer,
             self._storage,
             lambda: self._passes.may_run and self._writes_seals(),
+        )
+        self.clears = ClearSweeper(
+            self._runtime,
+            self._replica,
+            self._committer,
+            lambda: self.stable,
+            self._writes_seals,
+            self._kept_from_us,
         )
         self.keep_pace = self._passes.keep_pace
         self._unreported: dict[Name, tuple[VersionVector, float]] = {}
@@ -193,6 +202,7 @@ class Compactor:
     def committed(self, commit: Commit) -> None:
         """Note the changes of a durable commit."""
         self.rows.committed(commit)
+        self.clears.committed()
         self.absences.committed(commit)
         self._passes.committed(commit)
 
@@ -200,6 +210,7 @@ class Compactor:
         """
         Start a compaction pass if one is due and useful; call in every round of gossip.
         """
+        self.clears.start()
         if not self._runtime.settings.compacts:
             return
         self._note_blocking_members()
@@ -226,7 +237,7 @@ class Compactor:
         expired = self._storage.expiring(Expiry(passed_us + 1, START), versions_max=1)
         due = expired[0][0] if expired and is_sealer else None
         goal = CompactionGoal(
-            self.stable,
+            self._replica.antichains.clears.held_back(self.stable),
             is_sealer,
             due,
             absence,
@@ -457,6 +468,7 @@ class Compactor:
 
     def stop(self) -> None:
         self._passes.stop()
+        self.clears.stop()
 
     def metrics(self) -> Iterator[Metric]:
         yield counter(

@@ -17,6 +17,7 @@ from twisted_kvs.commands.node_state.step_context import Lua, NodeParts, StateRe
 from twisted_kvs.commands.node_state.variables import no_variables
 from twisted_kvs.core.gc.key_counts import KeyCounts
 from twisted_kvs.core.keys.rows import head_of
+from twisted_kvs.core.queries.owner_records import follow_records
 from twisted_kvs.core.replica.crdt_editor import process_of, writer_of
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Outlines
@@ -50,6 +51,10 @@ def node_parts(
         is_stable=replica.is_stable,
         may_lack=partial(_may_lack, replica),
         sealed_keys=replica.sealed_keys,
+        flushed=replica.antichains.flushed,
+        crdt_keys=replica.antichains.crdt_keys,
+        actor=lambda: replica.actor,
+        follow_owner=partial(follow_records, runtime.key_rules, replica.antichains),
         stored_counts=stored_counts,
         reads=replica.recent_reads,
         key_rules=runtime.key_rules,
@@ -108,7 +113,7 @@ def unchanged_state(replica: Replica) -> StateReader:
     changed = set(map(head_of, antichains.pending_keys()))
 
     def siblings(key: str) -> Outlines:
-        if key in changed or antichains.is_changing_all:
+        if key in changed or antichains.is_changing_all or antichains.is_pending(key):
             raise RunLater
         return antichains.durable(key)
 

@@ -88,7 +88,7 @@ class BackupBatches:
             everywhere=True,
             bytes_max=BATCH_BYTES,
         )
-        self.is_full = not self._feed.continues(frontier)
+        self.is_full = not self._feed.continues(antichains, frontier)
         """Whether the backup has all keys; also if the changes are no longer known."""
         self._long_keys: set[str] = set()
         """The values with several parts that an incremental backup has so far.  The

@@ -50,6 +50,7 @@ from twisted_kvs.core.crdt.contents import content_of, has_field_ttls
 from twisted_kvs.core.crdt.field_ttls import key_expiry, unexpired
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.errors import ValueDamaged
+from twisted_kvs.core.gc.clears import kept
 from twisted_kvs.core.keys.rows import is_internal
 from twisted_kvs.core.messages.requests import ExpiryCursor
 from twisted_kvs.core.messages.results import EventName, KeyEvent
@@ -290,7 +291,8 @@ class KeyEvents:
                 changes.append(KeyChange(version.dot, key))
                 continue
             keys.add(key)
-            before = (*[one for one in after if one.dot not in new_dots], *removed[key])
+            gone = kept(self._replica.antichains.clears.durable, key, (*removed[key],))
+            before = (*[one for one in after if one.dot not in new_dots], *gone)
             with suppress(_LoadsTooMuch):
                 changes.append(_change_by(version, before, after, wall_us, load))
         return changes

@@ -32,7 +32,8 @@ class StoredCounts:
     def are_kept(self) -> bool:
         """Whether the store has counts of all keys of the cluster."""
         is_whole = self._replica.holds_all and not self._committer.result.unfolded
-        return is_whole and not self._storage.count_fault
+        is_wrong = self._storage.count_fault or self._replica.antichains.clears.hides
+        return is_whole and not is_wrong
 
     def at(self, began_us: int, without: Collection[str] = ()) -> KeyCounts | None:
         """

@@ -56,7 +56,13 @@ from twisted_kvs.core.messages.results import (
     VersionsResult,
 )
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.queries.listing import find_page, join_upto, read_keys
+from twisted_kvs.core.queries.listing import (
+    KeyPage,
+    find_names,
+    find_page,
+    join_upto,
+    read_keys,
+)
 from twisted_kvs.core.replica.operations.hidden_siblings import hidden_versions
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.values import DAMAGED, VALUE_BYTES_MAX, merges, shown_bytes
@@ -343,8 +349,11 @@ class LocalQueries:
         :raises TooLarge: if the named keys are too large together.
         """
         replica, selection = self._replica, request.options.read.selection
-        wall_us = self._wall_us()
-        if selection.keys:
+        wall_us, names = self._wall_us(), list[str]()
+        if selection.names and not replica.antichains.hides_readable(wall_us):
+            names, end = find_names(replica.antichains, selection, wall_us=wall_us)
+            page = KeyPage([], [], end, None)
+        elif selection.keys:
             page = read_keys(replica.antichains, selection)
             if replica.recent_reads and selection.values:
                 for key in selection.keys:
@@ -369,8 +378,10 @@ class LocalQueries:
                 else entry
                 for entry, (_, siblings) in zip(entries, page.keys, strict=True)
             ]
+        if not selection.keys:
+            entries = [*map(Entry, names), *[one for one in entries if one.etag]]
         return Listed(
-            entries=entries if selection.keys else [e for e in entries if e.etag],
+            entries=entries,
             folders=page.folders,
             next=page.next,
             payload=seen,

@@ -38,7 +38,7 @@ from twisted_kvs.storage.api import SnapshotLost
 from twisted_kvs.storage.faults import is_damage
 
 from .damage import reads
-from .queries.lookups import KEYS, from_key
+from .queries.lookups import GRAVES, KEYS, from_key
 from .queries.outlines import RowReader
 from .queries.scans import changed_keys
 from .snapshot import SqliteSnapshot
@@ -226,6 +226,19 @@ class FrozenStore(VersionReader):
     @reads
     def count_graves(self) -> int:
         return int(self._connection.execute("SELECT count(*) FROM gone").get)
+
+    @reads
+    def graves(self, prefix: str) -> list[Change]:
+        found = self._connection.execute(GRAVES, (prefix,))
+        return [(self._actors.named(dot), key) for dot, key in found]
+
+    def crdt_keys(self, first: str, last: str) -> list[str]:
+        raise NotImplementedError("an export does not flush")
+
+    def live_keys(
+        self, first: str, last: str, count: int, wall_us: int
+    ) -> tuple[list[str], set[str]]:
+        raise NotImplementedError("it needs the ``SiblingFilter`` of this commit")
 
     def staged(self, stage: int, key: str) -> Outlines:
         """Return nothing: no further stage ever becomes visible here."""

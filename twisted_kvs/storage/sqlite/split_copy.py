@@ -33,7 +33,7 @@ import msgspec
 from twisted_kvs.core.errors import StoreRefused, ValueDamaged
 from twisted_kvs.core.gc.bulk_seals import split_value
 from twisted_kvs.core.gc.fence import Fence
-from twisted_kvs.core.keys.rows import BULK_SEALS, CATALOG
+from twisted_kvs.core.keys.rows import BULK_SEALS, CATALOG, is_clear
 from twisted_kvs.core.replica.state import ReplicaState
 from twisted_kvs.core.versions import key_hash
 from twisted_kvs.storage.faults import explain
@@ -214,7 +214,8 @@ def _fill(
     # live dots is in the table "listed", and is not needed here.
     tally = record.tally({stage: Fence(claim) for stage, _, claim in record.fences})
     for dot, key in source.execute("SELECT dot, key FROM gone"):
-        copies[place_of(key)].add_grave(dot, key)
+        for copy in copies if is_clear(key) else [copies[place_of(key)]]:
+            copy.add_grave(dot, key)
     count, last = _Checksum(), 0
     while rows := list(source.execute(_SLICE, (last, SLICE_ROWS))):
         last = rows[-1][0]
@@ -228,7 +229,7 @@ def _fill(
                 values = split_value(value, place_of, len(copies))
                 for copy, copy_value in zip(copies, values, strict=True):
                     copy.add_bulk_seal(dot, stage, copy_value)
-            elif key == CATALOG:
+            elif key == CATALOG or is_clear(key):
                 for copy in copies:
                     copy.add_row(dot, stage, hash_)
             else:

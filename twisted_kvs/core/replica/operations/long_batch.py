@@ -22,6 +22,8 @@ from dataclasses import replace
 from functools import partial
 
 from twisted_kvs.core.causality import VersionVector, covers, including, join, leq
+from twisted_kvs.core.gc.clears import with_seen
+from twisted_kvs.core.keys.rows import is_clear
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica.crdt_editor import CrdtEditor
 from twisted_kvs.core.replica.outcomes import Minted, Stage
@@ -61,6 +63,7 @@ class LongBatch:
             vv if snapshot.had_all else join(snapshot.frontier.floor, writer.upto)
         )
         self._follow(payload.vector)
+        self._seen = join(snapshot.frontier.clock, vv, payload.vector)
 
     def _follow(self, vector: VersionVector) -> None:
         # Do not come after missing writes: one may be a delete or an increment, which
@@ -110,7 +113,7 @@ class LongBatch:
         siblings, load = self.snapshot.siblings(key), self.snapshot.load
         version = new_version(
             self._minter,
-            write,
+            with_seen(write, self._seen) if is_clear(key) else write,
             siblings,
             editor=None if key in edited else self._editor,
             remains=partial(self._replica.antichains.values.remains, load=load),

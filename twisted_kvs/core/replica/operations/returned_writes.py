@@ -36,6 +36,7 @@ import random
 
 from twisted_kvs.core.causality import VersionVector, join, leq
 from twisted_kvs.core.gc.bulk_seals import BulkSeal, is_bulk
+from twisted_kvs.core.keys.rows import is_clear
 from twisted_kvs.core.keys.validation import NO_KEY
 from twisted_kvs.core.replica.records.writers import Writer, Writers
 from twisted_kvs.core.replica.replica import Replica
@@ -94,7 +95,8 @@ class ReturnedWrites:
             # All copies come after the evicted versions, so no copy names them in
             # ``evicted``.
             ts = effective_ts(version, siblings)
-            write = key, None if ts == SEAL_TS else version.value, version.expires
+            has_value = ts != SEAL_TS or is_clear(key)
+            write = key, version.value if has_value else None, version.expires
             copies.append(writer.mint(write, ts=ts, past=upto))
             replica.add_concurrent(copies[-1])
         return copies

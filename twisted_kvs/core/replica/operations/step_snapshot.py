@@ -41,6 +41,7 @@ from itertools import islice
 
 from sortedcontainers import SortedDict
 
+from twisted_kvs.core.gc.clears import KeyRange
 from twisted_kvs.core.keys.rows import ROWS, head_of, is_internal, rows_of
 from twisted_kvs.core.pages.tree import RowIndex
 from twisted_kvs.core.replica.pending import (
@@ -77,6 +78,9 @@ class StepSnapshot:
         self._written_by_steps: set[str] = set()
         """The keys that other steps have written since the snapshot's moment.  Unlike
         other writes, these must not be concurrent with this step."""
+        self._cleared: list[KeyRange] = []
+        """The ranges that were flushed since the snapshot's moment.  It keeps no former
+        siblings of these, so a step that reads one must begin again."""
         self.restart()
 
     def restart(self) -> None:
@@ -95,6 +99,7 @@ class StepSnapshot:
             self.frontier = self._replica.durable
             for key in self._present.pending_keys():
                 self._keep_former(key, self._present.durable(key))
+            self._cleared = [one.range for one in self._present.clears.pending]
 
     def void(self) -> None:
         """Make the snapshot invalid; it keeps no more former values."""
@@ -115,6 +120,7 @@ class StepSnapshot:
         self.frontier, self.had_all = self._replica.applied, self._replica.has_all()
         self.release()
         self._written_by_steps.clear()
+        self._cleared = []
 
     def release(self) -> None:
         """Drop the former siblings; call this at the end of the step."""
@@ -126,6 +132,8 @@ class StepSnapshot:
 
     def siblings(self, key: str) -> Outlines:
         """Return the siblings of a key, without locking it."""
+        if self._cleared and any(key in keys for keys in self._cleared):
+            raise MustRestart
         if self._locked.get(key):
             return ()
         if (former := self._former.get(key)) is not None:
@@ -157,6 +165,8 @@ class StepSnapshot:
 
     def unstored_keys(self) -> list[str]:
         """Return all keys whose siblings may differ from the durable ones."""
+        if self._cleared:
+            raise MustRestart
         return [*self._present.pending_keys(), *self._former]
 
     def _row_names(self, first: str, count: int) -> list[str]:
@@ -177,6 +187,8 @@ class StepSnapshot:
         """Yield the chosen keys with a prefix, as ``PendingSiblings.search`` does."""
         first = first_searched(prefix, after)
         while first.startswith(prefix):
+            if any(keys.overlaps(prefix) for keys in self._cleared):
+                raise MustRestart
             stored = self._present.names(first, wall_us)
             if not (batch := self._merged(stored, first, len(stored) or 500)):
                 return
@@ -231,6 +243,11 @@ class StepSnapshot:
         new = [one for one in after if all(one.dot != old.dot for old in before)]
         if valued(before) != valued(after) or not all(one.is_seal for one in new):
             self._keep_former(key, before)
+
+    def clearing(self, keys: KeyRange) -> None:
+        """Record that a flush has deleted a range of keys."""
+        self._cleared.append(keys)
+        self.is_void |= bool(self._patterns) or any(key in keys for key in self._locked)
 
     def _keep_former(self, key: str, before: Outlines) -> None:
         self.is_behind = self.is_behind or self.holds(key)

@@ -30,7 +30,7 @@ from twisted_kvs.core.crdt.contents import is_paged
 from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.gc.bulk_seals import BulkSeal
 from twisted_kvs.core.gc.retired_actors import Retired
-from twisted_kvs.core.keys.rows import head_of, is_internal
+from twisted_kvs.core.keys.rows import head_of, is_clear, is_internal
 from twisted_kvs.core.pages.paths import is_named_by, is_page
 from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.replica.reader import Change, VersionReader
@@ -87,8 +87,9 @@ class Graveyard:
         """
         Of the internal keys, a reader needs only the pages of an existing collection.
         It would otherwise keep the items of a page that was emptied, and then swept.
+        And it needs the clears of ``FLUSHDB``.
         """
-        if not is_internal(key):
+        if not is_internal(key) or is_clear(key):
             return True
         if not is_page(key):
             return False

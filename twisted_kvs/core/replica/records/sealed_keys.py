@@ -100,10 +100,11 @@ class SealedKeys:
         """For the tombstone of a delete that has found no value: the writes that it
         stands for."""
 
-    def add(self, key: str, siblings: Outlines, seal: Version) -> None:
-        """Record that a seal replaces the siblings of a key."""
+    def add(self, key: str, siblings: Outlines, seal: Version | None = None) -> None:
+        """Record that a seal, or else a clear, replaces the siblings of a key."""
         # A replica that was away may get a seal without the write that it replaces.
-        if not (dots := tuple(competing(siblings)) if siblings else (seal.dot,)):
+        dots = (seal.dot,) if seal and not siblings else tuple(competing(siblings))
+        if not dots:
             return
         self._young[key] = dots
         for actor, counter in dots:
