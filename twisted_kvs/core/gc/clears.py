@@ -96,6 +96,11 @@ class KeyRange(Struct, frozen=True, gc=False):
         at = bisect_right(self.spared, key)
         return at > 0 and key.startswith(self.spared[at - 1])
 
+    def may_spare(self, first: str, last: str) -> bool:
+        """Return whether a key from ``first`` to ``last`` may be spared."""
+        before, upto = (bisect_right(self.spared, key) for key in (first, last))
+        return before < upto or self.spares(first)
+
     def __contains__(self, key: str) -> bool:
         return self.has_prefix(key) and not (self.spared and self.spares(key))
 

@@ -43,6 +43,14 @@ def database_and_name(key: str) -> tuple[int, bytes]:
     return ord(key[0]) % DATABASES, name
 
 
+def names_of(keys: list[str]) -> list[bytes]:
+    """Return the Redis names of many stored keys."""
+    return [
+        key.encode() if key >= FIRST_PLAIN else database_and_name(key)[1]
+        for key in keys
+    ]
+
+
 def text_of(name: bytes) -> str | None:
     """
     Return a Redis key name as text; None unless it is UTF-8 without control characters.

@@ -27,6 +27,9 @@ from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.runtime.timer import Timer
 from twisted_kvs.storage.committer import Committer
 
+ERASED_PER_VISIT = 4
+"""To erase this many keys takes about as long as compaction's visit of one."""
+
 
 @define(eq=False, repr=False, slots=False)
 class ClearSweeper:
@@ -55,7 +58,7 @@ class ClearSweeper:
 
     def erase_slice(self) -> bool:
         """Erase the next keys at once; return whether more are left."""
-        count = self._runtime.settings.compact_versions
+        count = ERASED_PER_VISIT * self._runtime.settings.compact_versions
         return self._may_run and clearing.erase(self._replica, count)
 
     def committed(self) -> None:
