@@ -1,13 +1,14 @@
-"""Scripts and FLUSHDB clear many keys (R57, R52)."""
+"""Scripts and FLUSHDB clear many keys (R57, R52, R65)."""
 
 from __future__ import annotations
 
 from tests.selection import slow
 from twisted_kvs.commands import meter
+from twisted_kvs.core.memory_limits import MemoryLimits
 from twisted_kvs.requests.write import long_writes
 from twisted_kvs.resp.commands import listings
 
-from .redis_case import RedisCase
+from .redis_case import OneNodeCase, RedisCase
 
 FIND = "return redis.call('keys', ARGV[1])"
 FLUSH = """
@@ -21,7 +22,7 @@ AT_ONCE = "local n = redis.call('unlink', unpack(redis.call('keys', '*:posts')))
 
 
 @slow
-class FlushTests(RedisCase):
+class ScriptTests(RedisCase):
     """Three replicas with small limits; the client's node is not the primary."""
 
     def setUp(self) -> None:
@@ -73,3 +74,111 @@ class FlushTests(RedisCase):
             for command in "EVAL", "EVAL_RO":
                 found = self.line.ask(command, FIND, 0, pattern)
                 self.assertEqual(found, self.line.ask("KEYS", pattern), pattern)
+
+
+def fill(ask, count: int, prefix: str = "k") -> None:
+    for start in range(0, count, 250):
+        keys = range(start, min(start + 250, count))
+        ask("MSET", *[word for n in keys for word in (f"{prefix}{n}", "x" * 100)])
+
+
+class FlushTests(OneNodeCase):
+    """FLUSHDB has the results that it has in Redis."""
+
+    def exec(self, *commands: str) -> object:
+        self.ask("MULTI")
+        for command in commands:
+            self.assertEqual(self.ask(*command.split()), "QUEUED")
+        return self.ask("EXEC")
+
+    def test_one_write_for_each_range(self) -> None:
+        fill(self.ask, 300)
+        replica = self.node(0).replica
+        before = sum(replica.applied_vv.values())
+        self.assert_replies(("FLUSHDB", "OK"), ("DBSIZE", 0), ("KEYS *", []))
+        self.assertEqual(sum(replica.applied_vv.values()) - before, 2)
+
+    def test_all_types_in_one_database(self) -> None:
+        commands = "SET s 1", "INCR n", "HSET h f v", "RPUSH l a", "XADD x * f v"
+        for database in 0, 3:
+            self.ask("SELECT", database)
+            self.ask("SET", b"\xff", 1)
+            for command in commands:
+                self.ask(*command.split())
+        self.assert_replies(("FLUSHDB", "OK"), ("KEYS *", []), ("INCR n", 1))
+        self.assert_replies(("SELECT 0", "OK"), ("DBSIZE", 6), ("FLUSHALL", "OK"))
+        self.assert_replies(("DBSIZE", 0), ("SELECT 3", "OK"), ("DBSIZE", 0))
+
+    def test_transaction_sees_its_flush(self) -> None:
+        self.assert_replies(("MSET a 1 n 5", "OK"), ("HSET h f v", 1))
+        replies = self.exec(
+            *("SET b 1", "FLUSHDB", "MGET a b", "INCR n", "HSET h g v", "SETNX a 2"),
+            *("KEYS *", "DBSIZE"),
+        )
+        keys = [b"a", b"h", b"n"]
+        self.assertEqual(replies, ["OK", "OK", [None, None], 1, 1, 1, keys, 3])
+        for _ in range(2):
+            self.assert_replies(("MGET a b n", [b"2", None, b"1"]), ("HKEYS h", [b"g"]))
+            self.cluster.advance(10)
+
+    def test_failed_transaction_flushes_nothing(self) -> None:
+        self.assert_replies(("SET a 1", "OK"), ("WATCH a", "OK"), ("SET a 2", "OK"))
+        self.assertIsNone(self.exec("FLUSHALL"))
+        self.assert_replies(("GET a", b"2"))
+
+    def test_watch_notices_only_keys_that_existed(self) -> None:
+        other = self.connect().ask
+        for before, between, replies in (
+            ("SET k 1", "PING", None),
+            ("DEL k", "PING", ["PONG"]),
+            ("DEL k", "SET k 1", None),
+        ):
+            for pause_s in 0, 10:
+                self.ask(*before.split())
+                self.ask("WATCH", "k")
+                other(*between.split())
+                other("FLUSHDB")
+                self.cluster.advance(pause_s)
+                self.assertEqual(self.exec("PING"), replies, (before, between, pause_s))
+
+    def test_store_ends_empty(self) -> None:
+        fill(self.ask, 100)
+        self.assert_replies(("SADD s a", 1), ("FLUSHALL", "OK"))
+        self.cluster.advance(15)
+        self.assertEqual(self.node(0).storage.count(), 0)
+
+
+@slow
+class LimitTests(RedisCase):
+    def test_writes_fit_at_once_at_the_cap(self) -> None:
+        self.start(1, k=1, data_bytes_max=50_000, compact_versions=5)
+        ask = self.connect().ask
+        fill(ask, 500)
+        self.assert_refused(ask("SET", "new", 1), "maxmemory")
+        self.assertEqual([ask("FLUSHDB"), ask("SET", "new", 1)], ["OK", "OK"])
+
+    def test_flush_of_another_database_makes_no_room(self) -> None:
+        self.start(1, k=1, data_bytes_max=50_000)
+        ask = self.connect().ask
+        fill(ask, 500)
+        self.assertEqual([ask("SELECT", 1), ask("FLUSHDB")], ["OK", "OK"])
+        self.assert_refused(ask("SET", "new", 1), "maxmemory")
+
+    def test_no_new_key_is_evicted_for_flushed_ones(self) -> None:
+        policy = {"eviction_policy": "allkeys-lru", "compact_versions": 5}
+        self.start(1, k=1, data_bytes_max=50_000, **policy)
+        ask = self.connect().ask
+        fill(ask, 450)
+        ask("FLUSHDB")
+        fill(ask, 200, "a")
+        self.cluster.advance(5)
+        self.assertEqual(ask("DBSIZE"), 200)
+
+    def test_more_collections_than_fit_into_memory(self) -> None:
+        self.patch(meter, "SHORT_US_MAX", 1000)
+        self.patch(MemoryLimits, "step_bytes", 20_000)
+        self.start(1, k=1)
+        ask = self.connect().ask
+        for n in range(100):
+            ask("HSET", f"h{n}", "f", "v")
+        self.assertEqual([ask("FLUSHDB"), ask("DBSIZE")], ["OK", 0])
