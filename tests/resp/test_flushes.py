@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from tests.memory_limits import patch_limits
 from tests.selection import slow
 from twisted_kvs.commands import meter
-from twisted_kvs.core.memory_limits import MemoryLimits
 from twisted_kvs.requests.write import long_writes
 from twisted_kvs.resp.commands import listings
 
@@ -176,7 +176,7 @@ class LimitTests(RedisCase):
 
     def test_more_collections_than_fit_into_memory(self) -> None:
         self.patch(meter, "SHORT_US_MAX", 1000)
-        self.patch(MemoryLimits, "step_bytes", 20_000)
+        patch_limits(self, step_bytes=20_000)
         self.start(1, k=1)
         ask = self.connect().ask
         for n in range(100):

@@ -234,7 +234,7 @@ class ClusterTests(TrackingCase):
             lines = [self.track(at, "", "EXISTS k kept") for at in range(4)]
             self.ask(*change.split())
             self.cluster.advance({"PING": 9}.get(change, 0.2))
-            expected = ["k", "kept"] if change == "FLUSHALL" else ["k"]
+            expected = ["everything"] if change == "FLUSHALL" else ["k"]
             self.assertEqual(list(map(dropped, lines)), [expected] * 4, change)
             for line in lines:
                 line.hang_up()
