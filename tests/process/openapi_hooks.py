@@ -76,9 +76,9 @@ def map_case(_context: HookContext, case: Any) -> Any:
         if case.path in ("/kvs/links/set", "/kvs/links/remove"):
             case.body = {"all": True}
         if case.path == "/v1/commands":
-            case.body = {
-                "commands": [["ZADD", "a zset", "inf", "m"], ["INCR", "a sum"]]
-            }
+            # The fuzzer finds these keys in listings, and writes other values to them.
+            commands = [["ZADD", "a zset", "inf", "m"], ["INCR", "a sum"]]
+            case.body = {"commands": [["DEL", "a zset", "a sum"], *commands]}
         if isinstance(case.body, dict) and "writes" in case.body:
             writes = {
                 write.setdefault("key", "k"): write for write in case.body["writes"]

@@ -77,6 +77,7 @@ class ScriptTests(RedisCase):
 
 
 def fill(ask, count: int, prefix: str = "k") -> None:
+    """Write some strings of 100 bytes."""
     for start in range(0, count, 250):
         keys = range(start, min(start + 250, count))
         ask("MSET", *[word for n in keys for word in (f"{prefix}{n}", "x" * 100)])
@@ -150,6 +151,8 @@ class FlushTests(OneNodeCase):
 
 @slow
 class LimitTests(RedisCase):
+    """A flush meets the cap, and the limit for memory."""
+
     def test_writes_fit_at_once_at_the_cap(self) -> None:
         self.start(1, k=1, data_bytes_max=50_000, compact_versions=5)
         ask = self.connect().ask
