@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 
 from twisted_kvs.core.causality import Dot, VersionVector, covers
+from twisted_kvs.core.gc.clears import KeyRange
 from twisted_kvs.core.replica.reader import Change, VersionReader
 from twisted_kvs.core.unread import START_BYTES, Unread
 from twisted_kvs.core.versions import Antichain, Outline, Outlines, Version, outline_of
@@ -42,15 +43,15 @@ class Disk(VersionReader):
         """Read the names of keys."""
         return [key for key, _ in self.listed(first)][:count]
 
-    def crdt_keys(self, first: str, last: str) -> list[str]:
+    def crdt_keys(self, keys: KeyRange) -> Iterator[tuple[list[str], int]]:
         """Any key may have a CRDT."""
-        return [key for key, _ in self.listed(first) if key <= last]
+        yield list(self.state), len(self.state)
 
     def live_keys(
         self, first: str, last: str, count: int, wall_us: int
     ) -> tuple[list[str], set[str]]:
         """All keys are in doubt."""
-        keys = self.crdt_keys(first, last)[:count]
+        keys = [key for key in self.keys(first, count) if key <= last]
         return keys, set(keys)
 
     def listed(

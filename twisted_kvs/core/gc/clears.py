@@ -31,6 +31,7 @@ Rule: R65, clears.
 from __future__ import annotations
 
 import hashlib
+import sys
 import zlib
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
@@ -41,7 +42,7 @@ from msgspec import Struct
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector, covers, join
 from twisted_kvs.core.errors import ValueDamaged
-from twisted_kvs.core.keys.databases import FIRST_PLAIN
+from twisted_kvs.core.keys.databases import FIRST_PLAIN, STORED_KEY_MAX
 from twisted_kvs.core.keys.rows import CLEARS, INTERNAL_VALUE
 from twisted_kvs.core.values import merges
 from twisted_kvs.core.versions import (
@@ -87,6 +88,11 @@ class KeyRange(Struct, frozen=True, gc=False):
         """The key at which a scan of the range begins."""
         return self.prefix or FIRST_PLAIN
 
+    @property
+    def last(self) -> str:
+        """A text that sorts after all keys of the range, and before all later ones."""
+        return self.prefix + chr(sys.maxunicode) * STORED_KEY_MAX
+
     def has_prefix(self, key: str) -> bool:
         """Return whether a key is in the range, or is spared."""
         return key.startswith(self.prefix) if self.prefix else key >= FIRST_PLAIN
@@ -95,11 +101,6 @@ class KeyRange(Struct, frozen=True, gc=False):
         """Return whether a key, or a prefix, begins with one of the spared prefixes."""
         at = bisect_right(self.spared, key)
         return at > 0 and key.startswith(self.spared[at - 1])
-
-    def may_spare(self, first: str, last: str) -> bool:
-        """Return whether a key from ``first`` to ``last`` may be spared."""
-        before, upto = (bisect_right(self.spared, key) for key in (first, last))
-        return before < upto or self.spares(first)
 
     def __contains__(self, key: str) -> bool:
         return self.has_prefix(key) and not (self.spared and self.spares(key))
@@ -118,7 +119,6 @@ class _Value(Struct, array_like=True):
     """What the version of a clear has as its value; ``Clear`` explains the fields."""
 
     spared: tuple[str, ...]
-    at_us: int
     seen: dict[Actor, int]
     flushes: tuple[Dot, ...] = ()
 
@@ -139,8 +139,6 @@ class Clear(Struct, frozen=True, eq=False):
 
     version: Version
     range: KeyRange
-    at_us: int
-    """The time at which the flush has found the CRDTs that had a value."""
     seen: VersionVector
     """The writes that it removes.  Unlike its past, this never covers its own batch."""
     upto: VersionVector
@@ -154,7 +152,7 @@ class Clear(Struct, frozen=True, eq=False):
         value = _Value.of(version.value)
         keys = KeyRange(prefix_of(version.key), value.spared)
         upto, flushes = join(version.upto, value.seen), value.flushes or (version.dot,)
-        return cls(version, keys, value.at_us, value.seen, upto, flushes)
+        return cls(version, keys, value.seen, upto, flushes)
 
     @property
     def is_settled(self) -> bool:
@@ -164,9 +162,9 @@ class Clear(Struct, frozen=True, eq=False):
         """Return whether a version of a key in the range is gone."""
         if one.counter > self.seen.get(one.actor, 0):
             return False
-        # The flush writes no tombstone for a CRDT that has no value.  So that CRDT has
-        # the only record of the items which a concurrent version must lose.
-        return self.is_settled or not (merges(one.value) and one.is_over(self.at_us))
+        # The flush writes no tombstone for an emptied CRDT.  So that CRDT has the only
+        # record of the items which a concurrent version must lose.
+        return self.is_settled or not (merges(one.value) and one.is_over(0))
 
     def precedes(self, one: Outline) -> bool:
         """Return whether a version comes after the clear."""
@@ -230,9 +228,9 @@ def prefix_of(key: str) -> str:
     return key[len(CLEARS) + _TAG_DIGITS :]
 
 
-def new_value(keys: KeyRange, at_us: int) -> bytes:
+def new_value(keys: KeyRange) -> bytes:
     """Return the value for a clear, which ``with_seen`` must complete."""
-    return _Value(keys.spared, at_us, {}).pack()
+    return _Value(keys.spared, {}).pack()
 
 
 def with_seen(
@@ -249,4 +247,4 @@ def settled_value(clears: Sequence[Clear]) -> bytes:
     seen = join(*[clear.seen for clear in clears])
     # A feed that has passed a flush has passed the earlier ones of its actor, too.
     flushes = dict(sorted([dot for clear in clears for dot in clear.flushes]))
-    return _Value(clears[0].range.spared, 0, dict(seen), (*flushes.items(),)).pack()
+    return _Value(clears[0].range.spared, dict(seen), (*flushes.items(),)).pack()

@@ -32,6 +32,7 @@ import apsw
 
 from twisted_kvs.core import unread
 from twisted_kvs.core.causality import Dot, VersionVector
+from twisted_kvs.core.gc.clears import KeyRange
 from twisted_kvs.core.replica.reader import Change, VersionReader
 from twisted_kvs.core.versions import Outline, Outlines, Version
 from twisted_kvs.storage.api import SnapshotLost
@@ -232,7 +233,7 @@ class FrozenStore(VersionReader):
         found = self._connection.execute(GRAVES, (prefix,))
         return [(self._actors.named(dot), key) for dot, key in found]
 
-    def crdt_keys(self, first: str, last: str) -> list[str]:
+    def crdt_keys(self, keys: KeyRange) -> Iterator[tuple[list[str], int]]:
         raise NotImplementedError("an export does not flush")
 
     def live_keys(
