@@ -44,6 +44,12 @@ class ValidRequestTests(ServerCase):
         self.assertFalse(client.lost)
         self.assertEqual(self.site.state.clients.requests.used, 0)
 
+    def test_connection_has_slots(self) -> None:
+        """Only Twisted's own attribute is in the dictionary, which is slow to use."""
+        self.send(put(5) + b"he", b"llo")
+        [connection] = self.site.open_connections
+        self.assertEqual(list(vars(connection)), ["connected"])
+
     def test_answer_leaves_in_one_piece(self) -> None:
         """Status, headers and body of an answer are written together."""
         self.send(put(3) + b"abc")
