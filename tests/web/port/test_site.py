@@ -376,6 +376,15 @@ class BugTests(ServerCase):
         self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 1)
         self.assertEqual(self.site.state.clients.requests.used, 0)
 
+    def test_bug_after_a_wait_is_answered(self) -> None:
+        self.resource.keep = True
+        client = self.send(GET)
+        self.resource.kept[0].answered.errback(ZeroDivisionError("secret detail"))
+        self.net.flush()
+        self.assertEqual(Answer(client.heard).status, 500)
+        self.assertNotIn(b"secret", client.heard)
+        self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 1)
+
     def test_known_error_keeps_its_status(self) -> None:
         """A ``KVSError`` that a route raises is answered and not logged."""
         self.resource.failure = BadRequest("no good")
