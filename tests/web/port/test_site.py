@@ -44,6 +44,12 @@ class ValidRequestTests(ServerCase):
         self.assertFalse(client.lost)
         self.assertEqual(self.site.state.clients.requests.used, 0)
 
+    def test_connection_has_slots(self) -> None:
+        """Only Twisted's own attribute is in the dictionary, which is slow to use."""
+        self.send(put(5) + b"he", b"llo")
+        [connection] = self.site.open_connections
+        self.assertEqual(list(vars(connection)), ["connected"])
+
     def test_answer_leaves_in_one_piece(self) -> None:
         """Status, headers and body of an answer are written together."""
         self.send(put(3) + b"abc")
@@ -369,6 +375,15 @@ class BugTests(ServerCase):
         self.assertNotIn(b"secret", answer.body)
         self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 1)
         self.assertEqual(self.site.state.clients.requests.used, 0)
+
+    def test_bug_after_a_wait_is_answered(self) -> None:
+        self.resource.keep = True
+        client = self.send(GET)
+        self.resource.kept[0].answered.errback(ZeroDivisionError("secret detail"))
+        self.net.flush()
+        self.assertEqual(Answer(client.heard).status, 500)
+        self.assertNotIn(b"secret", client.heard)
+        self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 1)
 
     def test_known_error_keeps_its_status(self) -> None:
         """A ``KVSError`` that a route raises is answered and not logged."""
