@@ -34,7 +34,6 @@ from . import (
     groups,
     growth,
     idle,
-    keyspace,
     large_values,
     latency,
     links,
@@ -59,18 +58,20 @@ from .observing import machine_cpu_s, machine_line, system_line
 from .processes import NotInstalled, RunFailed, Sandbox
 from .publish import TEMPLATES, blocks
 from .report import Row, as_json, table, without
+from .width import rows as width
+from .width.plans import FAMILIES, QUIET_S, Plan, part_names
 from .wire import BrokenAnswer
 
 # Each module has ``measure``, a ``Plan`` whose defaults are a full run, and ``QUICK``.
 # Some also have the plans ``LARGE`` and ``PUBLISHED``.
 MEASUREMENTS = {
+    "width": width,
     "latency": latency,
     "waiting": waiting,
     "throughput": throughput,
     "writes": writes,
     "costs": costs,
     "growth": growth,
-    "keyspace": keyspace,
     "commits": commits,
     "batches": batches,
     "loading": loading,
@@ -131,7 +132,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
         type=_checkout,
         metavar="DIR",
         help="compare with a node of another checkout, or of the last release by its "
-        "version; nothing else without --only",
+        "version: the jobs of 'width' with --only width, else loads of single commands",
     )
     parser.add_argument(
         "--hops",
@@ -147,9 +148,25 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument(
         "--parts",
         nargs="+",
-        choices=[*costs.PARTS, *links.PARTS],
+        choices=[*costs.PARTS, *links.PARTS, *part_names()],
         metavar="NAME",
-        help="only these parts of 'costs' or 'links': %(choices)s",
+        help="only these parts of 'costs', 'links' or 'width': "
+        f"{', '.join([*costs.PARTS, *links.PARTS, *FAMILIES])}; or a job of 'width', "
+        "such as lists.lindex",
+    )
+    parser.add_argument(
+        "--nodes",
+        type=int,
+        choices=QUIET_S,
+        default=1,
+        help="how many replicas 'width' uses [%(default)s]",
+    )
+    parser.add_argument(
+        "--pairs",
+        type=int,
+        choices=range(1, 16),
+        metavar="COUNT",
+        help="how many pairs of stores run each job of 'width' [3; --quick: 1]",
     )
     parser.add_argument(
         "--shops",
@@ -181,7 +198,7 @@ def _checkout(given: str) -> Path:
 
 def _chosen(options: argparse.Namespace) -> Iterator[tuple[str, ModuleType, object]]:
     """Return the measurements to run, each with its name and its plan."""
-    if options.against:
+    if options.against and "width" not in (options.only or ()):
         turns = against.QUICK if options.quick else against.Plan()
         turns = replace(turns, checkout=options.against, only_hops=options.hops)
         yield "against", against, turns
@@ -194,6 +211,10 @@ def _chosen(options: argparse.Namespace) -> Iterator[tuple[str, ModuleType, obje
             plan = module.QUICK if options.quick else module.Plan()
             if options.published and not options.quick:
                 plan = getattr(module, "PUBLISHED", plan)
+            if module is width:
+                plan = _width_plan(plan, options)
+                if options.parts and not plan.parts:
+                    continue
             if module is queues and options.backlog:
                 plan = replace(plan, backlog=options.backlog)
             if module is links and options.shops:
@@ -209,6 +230,17 @@ def _chosen(options: argparse.Namespace) -> Iterator[tuple[str, ModuleType, obje
                 module,
                 getattr(module, "LARGE", plan) if options.large else plan,
             )
+
+
+def _width_plan(plan: Plan, options: argparse.Namespace) -> Plan:
+    known = part_names()
+    return replace(
+        plan,
+        parts=tuple([one for one in options.parts or plan.parts if one in known]),
+        checkout=options.against,
+        nodes=options.nodes,
+        pairs=options.pairs or plan.pairs,
+    )
 
 
 def main() -> int:

@@ -3,23 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from dataclasses import dataclass, replace
-from importlib.util import find_spec
 from pathlib import Path
-from shutil import unpack_archive
 
 from tests.process.harness import PROJECT
-from twisted_kvs.core.formats.protocol import LAST_RELEASE
 
-from .load import KEY, REDIS_GET, REDIS_SET, Order, fill, get, put
-from .merging import HGET, HSET, KEYS, fill_hashes
-from .observing import cpu_s, median
-from .pairs import side_by_side, spread
-from .processes import Node, NotInstalled, Sandbox, start_node, start_replicas
+from .alternatives import unpacked
+from .load import KEY, REDIS_GET, REDIS_SET, Order, fill, get, key_name, put
+from .merging import VALUE
+from .pairs import side_by_side
+from .processes import Node, Sandbox, start_node, start_replicas
 from .redis import primary_first
-from .report import Row, row, shown
+from .report import Row
+from .wire import RedisLine, pipeline
 
-ADD_S = 60.0
+KEYS, FIELDS = 1000, 10
+HGET, HSET = f"HGET small:{KEY} f0", f"HSET small:{KEY} f0 {VALUE}"
 LONG_SET, LONG_KEYS = f"SET long:{KEY} {'v' * 20_000}", 500
 """It overwrites values that a lookup leaves unread."""
 REQUESTS: dict[str, Callable[[str, str], bytes] | str] = {
@@ -52,28 +52,23 @@ class Plan:
     """A directory, or the wheel of the last release."""
     turns: int = 7
     seconds: float = 2.0
-    jobs: int = 500
     only_hops: bool = False
 
 
-QUICK = Plan(turns=1, seconds=0.5, jobs=50)
+QUICK = Plan(turns=1, seconds=0.5)
 
 
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure one kind of request after the other."""
-    if plan.checkout.is_file():
-        unpack_archive(plan.checkout, sandbox.directory / LAST_RELEASE, "zip")
-        plan = replace(plan, checkout=sandbox.directory / LAST_RELEASE)
+    plan = replace(plan, checkout=unpacked(sandbox, plan.checkout))
     if plan.only_hops:
         yield from _hop(sandbox, plan)
         return
-    # On a slow machine, BullMQ's jobs exceed the default limit of a transaction.
-    settings = {"KVS_SCRIPT_CPU_S": "1"}
-    ours = start_node(sandbox, settings)
-    theirs = start_node(sandbox, settings | {"PYTHONPATH": str(plan.checkout)})
+    ours = start_node(sandbox)
+    theirs = start_node(sandbox, {"PYTHONPATH": str(plan.checkout)})
     for node in ours, theirs:
         fill(node)
-        fill_hashes(node)
+        _fill_hashes(node)
     for what, request in REQUESTS.items():
         order = Order([ours], request, plan.seconds)
         if request in (HGET, HSET):
@@ -86,17 +81,13 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
         )
     yield from _hop(sandbox, plan)
     yield _lone_set_in_memory(sandbox, plan)
-    if find_spec("bullmq") is None:
-        raise NotInstalled("bullmq")
-    pairs = [(_add_s(ours, plan), _add_s(theirs, plan)) for _ in range(plan.turns)]
-    ratios = [one / other for one, other in pairs]
-    yield row(
-        "against.bullmq",
-        f"CPU of the {plan.jobs} jobs that BullMQ adds at once",
-        median(ratios),
-        unit=f" x {plan.checkout.name}",
-        besides=f"{spread(ratios)}; {shown(median([one for one, _ in pairs]))} s",
-    )
+
+
+def _fill_hashes(node: Node) -> None:
+    fields = " ".join(f"f{at} {VALUE}" for at in range(FIELDS))
+    with closing(RedisLine(node.redis)) as line:
+        for number in range(KEYS):
+            line.succeed(pipeline([f"HSET small:{key_name(number)} {fields}"]), 1)
 
 
 def _hop(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
@@ -132,16 +123,3 @@ def _lone_set_in_memory(sandbox: Sandbox, plan: Plan) -> Row:
     for node in ours, theirs:
         node.stop()
     return pairs.cpu("against.memory_set", "a SET without a directory, one connection")
-
-
-def _add_s(node: Node, plan: Plan) -> float:
-    """Return the CPU time that a node and its Lua process take for BullMQ's jobs."""
-
-    def spent_s() -> float:
-        return sum(map(cpu_s, node.pids()))
-
-    assert node.redis is not None
-    before = spent_s()
-    arguments = ["-m", "bench.bullmq_jobs", node.redis.name, str(plan.jobs)]
-    node.sandbox.output(node.sandbox.spawn(arguments, piped=True), ADD_S)
-    return spent_s() - before

@@ -13,6 +13,7 @@ from pathlib import Path
 from shutil import unpack_archive
 
 from tests.process.harness import PROJECT
+from twisted_kvs.core.formats.protocol import LAST_RELEASE
 
 from .processes import Node, Sandbox
 from .wire import JSON, RedisLine, http_request, pipeline
@@ -57,8 +58,18 @@ def start_etcd(sandbox: Sandbox, members: int = 1) -> list[Node]:
 def unpack_release(sandbox: Sandbox) -> Path:
     """Return a directory with the last release, for the ``PYTHONPATH`` of a node."""
     [wheel] = PROJECT.glob("tests/releases/*/*.whl")
-    unpack_archive(wheel, release := sandbox.directory / "release", "zip")
+    unpack_archive(wheel, release := sandbox.directory / LAST_RELEASE, "zip")
     return release
+
+
+def unpacked(sandbox: Sandbox, checkout: Path) -> Path:
+    """Return the directory for what ``--against`` names: a checkout, or the wheel."""
+    return unpack_release(sandbox) if checkout.is_file() else checkout
+
+
+def checkout_name(checkout: Path) -> str:
+    """Return how a row calls what ``--against`` names."""
+    return LAST_RELEASE if checkout.is_file() else checkout.name
 
 
 def start_redis(sandbox: Sandbox, appendfsync: str = "always") -> Node:

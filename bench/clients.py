@@ -8,14 +8,9 @@ runs take turns, as in ``throughput``.
 from __future__ import annotations
 
 import json
-import os
-import subprocess
-import sys
-import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import dataclass
 from importlib.util import find_spec
-from resource import RUSAGE_CHILDREN, getrusage
 
 from twisted_kvs.client import Client
 
@@ -29,11 +24,6 @@ from .report import Row, row, without
 PACKAGES = {"httpx": "httpx", "httpx, asyncio": "httpx", "redis-py": "redis"}
 """What other clients need, beside the packages of a node."""
 OURS = ("Client", "AsyncClient", "TwistedClient")
-GET_MS = 200.0
-"""Target for a command on an idle machine."""
-IMPORT = (
-    "import time; t = time.perf_counter(); import {}; print(time.perf_counter() - t)"
-)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,12 +73,6 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
             besides=f"CPU of the client {median(cpu_us):.0f} us",
             samples={"per_s": per_s, "cpu_us": cpu_us},
         )
-    # As in an installed package, bytecode is at hand.
-    bytecode = str(sandbox.directory / "bytecode")
-    environ = {**os.environ, "PYTHONPYCACHEPREFIX": bytecode}
-    environ.pop("PYTHONDONTWRITEBYTECODE", None)
-    yield from _imports(environ, plan)
-    yield _command(environ, node.address.name, plan)
 
 
 def _run(sandbox: Sandbox, kind: str, server: str, seconds: float) -> dict[str, float]:
@@ -96,53 +80,3 @@ def _run(sandbox: Sandbox, kind: str, server: str, seconds: float) -> dict[str, 
     process = sandbox.spawn(arguments, piped=True)
     told: dict[str, float] = json.loads(sandbox.output(process, seconds + 30))
     return told
-
-
-def _imports(environ: Mapping[str, str], plan: Plan) -> Iterator[Row]:
-    for module in ("twisted_kvs.client", "http.client", "treq"):
-        command = [sys.executable, "-c", IMPORT.format(module)]
-        times = [
-            1000 * float(subprocess.check_output(command, env=environ))
-            for _ in range(plan.turns + 1)
-        ]
-        # The first one has compiled it.
-        yield row(
-            f"clients.import_{module.replace('.', '_')}",
-            f"import {module}",
-            median(times[1:]),
-            unit=" ms",
-            samples={"ms": times},
-        )
-
-
-def _command(environ: Mapping[str, str], name: str, plan: Plan) -> Row:
-    """Time the whole process of ``kvs get``, and how much of it is not ours."""
-    main = "from twisted_kvs.cli.main import main; main()"
-    runs = {
-        "kvs get": [main, "get", KEY, "--node", name],
-        "python": ["pass"],
-        "click": ["import click"],
-    }
-    times_ms: list[float] = []
-    cpu_ms: dict[str, list[float]] = {kind: [] for kind in runs}
-    for _ in range(2 * plan.turns + 1):
-        for kind, arguments in runs.items():
-            command = [sys.executable, "-c", *arguments]
-            before, began = getrusage(RUSAGE_CHILDREN), time.perf_counter()
-            subprocess.run(command, env=environ, stdout=subprocess.DEVNULL, check=True)
-            if kind == "kvs get":
-                times_ms.append(1000 * (time.perf_counter() - began))
-            after = getrusage(RUSAGE_CHILDREN)
-            used_s = after.ru_utime - before.ru_utime + after.ru_stime - before.ru_stime
-            cpu_ms[kind].append(1000 * used_s)
-    used = {kind: f"{median(each[1:]):.0f} ms" for kind, each in cpu_ms.items()}
-    return row(
-        "clients.kvs_get",
-        "kvs get, from start to end",
-        median(times_ms[1:]),
-        unit=" ms",
-        at_most=GET_MS,
-        besides=f"CPU {used['kvs get']}; Python alone {used['python']}, with click "
-        f"{used['click']}",
-        samples={"ms": times_ms, "cpu_ms": cpu_ms},
-    )

@@ -7,7 +7,6 @@ time of all nodes counts.
 
 from __future__ import annotations
 
-import random
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
@@ -17,7 +16,6 @@ from functools import partial
 from twisted_kvs.core.formats.protocol import LAST_RELEASE
 
 from .alternatives import etcd_put, start_etcd, unpack_release
-from .keyspace import VALUE, WAIT_S, until_compacted
 from .load import Order, fill, key_name, put
 from .observing import median
 from .pairs import Pairs, alternate, spread
@@ -25,10 +23,12 @@ from .preload import make_aged_stores
 from .processes import Node, Sandbox, start_replicas
 from .redis import primary_first
 from .report import Row, row, shown
-from .settling import settle
+from .settling import settle, until_compacted
 from .wire import RedisLine, pipeline
 
-KEYS, MEMBERS = 500, 1000
+KEYS = 500
+VALUE = "x" * 100
+WAIT_S = 900.0
 YOUNG, OLD = 20, 2000
 """Retired writers."""
 MORE_MIB_MAX = 32
@@ -46,12 +46,11 @@ class Plan:
     turns: int = 7
     seconds: float = 2.0
     commands: int = 600
-    """Lone writes in a turn; there are more of the cheaper commands."""
-    bulk_turns: int = 3
+    """Lone writes in a turn."""
     keys: int = 10_000
 
 
-QUICK = Plan(turns=1, seconds=0.3, commands=100, bulk_turns=1, keys=500)
+QUICK = Plan(turns=1, seconds=0.3, commands=100, keys=500)
 
 
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
@@ -88,54 +87,6 @@ def _puts(sandbox: Sandbox, order: Order, plan: Plan) -> list[Pairs]:
         fill(one.servers[0], order.keys)
     found = alternate({"": ours, LAST_RELEASE: theirs, "etcd": etcd}, plan.turns)
     return [Pairs(found[""], found[than], than) for than in (LAST_RELEASE, "etcd")]
-
-
-def _hget(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
-    commands = [f"HGET h {member}" for member in _members(5 * plan.commands)]
-    load = partial(_send, commands=commands, lines=2)
-    spent = _turns(_with_collections(sandbox), load, plan.turns)
-    yield _row("hget", f"a lone HGET, {MEMBERS} fields", spent, 0.35)
-
-
-def _items(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
-    def load(nodes: list[Node]) -> float:
-        triples = [
-            (f"HSET h {m} {time.time_ns():0100}", f"SADD s {m}", f"ZINCRBY z 1 {m}")
-            for m in _members(2 * plan.commands)
-        ]
-        commands = [one for triple in triples for one in triple]
-        return _send(nodes, commands, together=99, lines=4 / 3)
-
-    spent = _turns(_with_collections(sandbox), load, plan.turns)
-    yield _row("items", "HSET, SADD and ZINCRBY in pipelines", spent, 0.65)
-
-
-def _members(count: int) -> list[str]:
-    return [f"m{number}" for number in random.choices(range(MEMBERS), k=count)]
-
-
-def _with_collections(sandbox: Sandbox) -> list[list[Node]]:
-    forms = {"HSET h": f" m{{}} {VALUE}", "SADD s": " m{}", "ZADD z": " 1 m{}"}
-    commands = [c + "".join(map(f.format, range(MEMBERS))) for c, f in forms.items()]
-    for nodes in (clusters := _with_release(sandbox)):
-        _send(nodes, commands)
-        settle(nodes)
-    return clusters
-
-
-def _expiry(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
-    load = partial(_send, commands=_sets(plan.keys, "PX 1000"), together=250, left=0)
-    spent = _turns(_with_release(sandbox), load, plan.bulk_turns)
-    yield _row("expiry", "SET PX in pipelines, with its expiry", spent, 0.7)
-
-
-def _flush(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
-    def load(nodes: list[Node]) -> float:
-        _send(nodes, _sets(plan.keys), together=250, left=plan.keys)
-        return _send(nodes, ["FLUSHDB"], left=0) / plan.keys
-
-    spent = _turns(_with_release(sandbox), load, plan.bulk_turns)
-    yield _row("flush", f"FLUSHDB, for each of {plan.keys} keys", spent, 0.7)
 
 
 def _age(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
@@ -189,20 +140,20 @@ def _send(
     commands: list[str],
     *,
     together: int = 1,
-    lines: float = 1,
+    lines: int = 1,
     left: int | None = None,
 ) -> float:
     """
     Send commands in pipelines; return the nodes' CPU microseconds for one.
 
-    :param lines: of a reply, on average.
+    :param lines: of a reply.
     :param left: also count compaction, until the nodes store so many versions.
     """
     with closing(RedisLine(nodes[0].redis, WAIT_S)) as line:
         before = _cpu_us(nodes)
         for at in range(0, len(commands), together):
             some = commands[at : at + together]
-            line.succeed(pipeline(some), round(lines * len(some)))
+            line.succeed(pipeline(some), lines * len(some))
     time.sleep(0.1)  # The last pushes count, too.
     if left is not None:
         for node in nodes:
@@ -218,9 +169,7 @@ def _turns(clusters: list[list[Node]], load: _Load, turns: int) -> list[list[flo
     return [[load(nodes) for nodes in clusters] for _ in range(turns)]
 
 
-def _row(
-    name: str, what: str, us: list[list[float]], most: float, than: str = LAST_RELEASE
-) -> Row:
+def _row(name: str, what: str, us: list[list[float]], most: float, than: str) -> Row:
     ratios = [one / other for one, other in us]
     ours, theirs = map(median, zip(*us, strict=True))
     return row(
@@ -235,10 +184,6 @@ def _row(
 
 
 PARTS = {
-    "hget": _hget,
-    "items": _items,
-    "expiry": _expiry,
-    "flush": _flush,
     "age": _age,
     "memory": _memory,
     "put": _lone_put,

@@ -1,4 +1,4 @@
-"""The TTLs of hash fields: their cost by the size of the hash, and a mass expiry."""
+"""How long other clients wait while the fields of a large hash expire at once."""
 
 from __future__ import annotations
 
@@ -9,63 +9,34 @@ from dataclasses import dataclass
 
 from twisted_kvs.core.pages.paths import path_of
 
-from .load import KEY, Order, key_name
+from .load import key_name
 from .merging import ITEMS_PER_FILL, VALUE, others_wait
-from .pairs import Pairs, alternate
 from .processes import Node, Sandbox, start_replicas
 from .redis import primary_first
 from .report import Row
 from .settling import BUSY_S, settle, wait_idle
 from .wire import RedisLine, pipeline
 
-TARGET, WAIT_TARGET_MS = 2.0, 200.0
-COMMANDS = {
-    "hget": f"HGET hash:SIZE {KEY}",
-    "httl": f"HTTL hash:SIZE FIELDS 1 {KEY}",
-    "hlen": "HLEN hash:SIZE",
-    "hexpire": f"HEXPIRE hash:SIZE 90000 FIELDS 1 {KEY}",
-    "hsetex": f"HSETEX hash:SIZE EX 90000 FIELDS 1 {KEY} {VALUE}",
-}
+WAIT_TARGET_MS = 200.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """How long to measure, and how many fields the hashes have."""
+    """How many fields the hash has."""
 
-    turns: int = 5
-    seconds: float = 0.7
-    small: int = 1000
     large: int = 100_000
     expire_after_s: int = 30
     """Long enough to give all fields their TTL, and later to drop them."""
 
 
-QUICK = Plan(turns=1, seconds=0.2, large=5000, expire_after_s=3)
+QUICK = Plan(large=5000, expire_after_s=3)
 
 
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure at three replicas."""
     nodes = primary_first(start_replicas(sandbox, redis=True))
-    for size in plan.small, plan.large:
-        _fill(nodes, size, "EX 90000")
+    _fill(nodes, plan.large, "EX 90000")
     settle(nodes)
-    for name, form in COMMANDS.items():
-        orders = {
-            size: Order(
-                nodes,
-                form.replace("SIZE", str(size)),
-                plan.seconds,
-                keys=size,
-                connections=1,
-            )
-            for size in (plan.small, plan.large)
-        }
-        outcomes = alternate(orders, plan.turns)
-        yield Pairs(
-            outcomes[plan.large], outcomes[plan.small], str(plan.small)
-        ).latency(
-            f"fields.{name}", f"{name.upper()}, {plan.large} fields", at_most=TARGET
-        )
     yield _mass_expiry(nodes, plan)
 
 

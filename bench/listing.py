@@ -1,6 +1,5 @@
 """
-Pages of keys per second, from a store with many keys, and what other clients lose to a
-client that lists all of them.
+What other clients lose to a client that lists all keys of a large store.
 
 Short runs with and without the list alternate; the median of the ratios of two runs of
 the same turn counts.
@@ -10,10 +9,10 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 
-from .load import Order, get, key_name, put, run, start
+from .load import Order, get, put, run, start
 from .observing import median
 from .preload import Contents, make_stores
 from .processes import Node, Sandbox
@@ -42,25 +41,8 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     (directory,) = make_stores(sandbox.directory, [address], contents, holders=1)
     node = Node(sandbox, address, directory).start()
     node.ready()
-    last = key_name(plan.keys - PAGE - 1)
-    for name, after in (("first", ""), ("last", last)):
-        order = Order([node], _page_after(after), plan.seconds, keys=1, connections=1)
-        outcomes = [run(order) for _ in range(plan.turns)]
-        per_s = [outcome.per_s for outcome in outcomes]
-        yield row(
-            f"listing.{name}",
-            f"{name} page of {PAGE} keys out of {plan.keys}, one client",
-            median(per_s),
-            unit=" pages/s",
-            besides=f"CPU {median([x.cpu_us for x in outcomes]) / 1000:.1f} ms a page",
-            samples={"per_s": per_s},
-        )
     yield from _others(plan, node)
     node.stop()
-
-
-def _page_after(after: str) -> Callable[[str, str], bytes]:
-    return lambda key, value: _page(after)
 
 
 def _page(after: str) -> bytes:

@@ -1,6 +1,5 @@
 """
-Keys per second of a bulk load and of a backup, against single PUTs, and the node's
-memory meanwhile.
+Keys per second of a bulk load, against single PUTs, and the node's memory meanwhile.
 
 Loads and PUTs alternate; a ratio is that of two runs of the same turn, and the median
 of the ratios counts.
@@ -41,7 +40,6 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure; the rows are known at the end."""
     node = start_node(sandbox)
     ratios, per_s, cpu_us, memory_mb = [], [], [], []
-    saved_ratios, saved_per_s = [], []
     for turn in range(plan.turns):
         alone = run(Order([node], put, plan.seconds))
         spent, began = cpu_s(node.pid), time.perf_counter()
@@ -50,11 +48,6 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
         per_s.append(plan.keys / (time.perf_counter() - began))
         cpu_us.append((cpu_s(node.pid) - spent) / plan.keys * 1e6)
         ratios.append(per_s[-1] / alone.per_s)
-        began = time.perf_counter()
-        lines = _save(node, turn)
-        saved_per_s.append(lines / (time.perf_counter() - began))
-        saved_ratios.append(saved_per_s[-1] / alone.per_s)
-    saved_mb = rss_bytes(node.pid) / 1e6
     node.stop()
     yield row(
         "loading.keys",
@@ -73,25 +66,6 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
             "memory_mb": memory_mb,
         },
     )
-    yield row(
-        "loading.export",
-        f"keys per second of a backup, {plan.keys} keys",
-        median(saved_ratios),
-        unit=" x PUT",
-        besides=f"{median(saved_per_s):.0f} keys/s, memory {saved_mb:.0f} MB then",
-        samples={"ratios": saved_ratios, "per_s": saved_per_s},
-    )
-
-
-def _save(node: Node, turn: int) -> int:
-    """Read a backup of one load; return the number of its lines."""
-    connection = HTTPConnection(*node.address, timeout=120)
-    connection.request("GET", f"/v1/watch?prefix={turn}/&follow=false")
-    answer, lines = connection.getresponse(), 0
-    while piece := answer.read(2**17):
-        lines += piece.count(b"\n")
-    connection.close()
-    return lines
 
 
 def bulk_load(node: Node, keys: Iterable[str]) -> float:

@@ -1,6 +1,6 @@
 """
-Commands on CRDTs: their cost against a SET and by the size of the value, and the waits
-for the order of a large sorted set.
+Very large CRDTs: the cost of a command by the size of the value, and the waits for the
+order of a sorted set.
 """
 
 from __future__ import annotations
@@ -16,21 +16,14 @@ from twisted_kvs.core.pages.paths import path_of
 
 from .load import KEY, Order, key_name, run, value_text
 from .pairs import Pairs, alternate
-from .processes import Node, Sandbox, start_node, start_replicas
+from .processes import Node, Sandbox, start_replicas
 from .redis import primary_first
 from .report import Row, row, shown
 from .settling import BUSY_S, settle, wait_idle
 from .wire import RedisLine, get_request, pipeline
 
 TARGET, SENT_TARGET_KB, WAIT_TARGET_MS = 1.5, 4.0, 100.0
-KEYS, FIELDS = 1000, 10
 VALUE = f"{'__rand_int__':x<20}"
-SET = f"SET plain:{KEY} {VALUE}"
-HGET, HSET = f"HGET small:{KEY} f0", f"HSET small:{KEY} f0 {VALUE}"
-AGAINST_SET = {
-    "incr": ("INCR of one key", "INCR hits"),
-    "hset": (f"HSET of hashes with {FIELDS} fields", HSET),
-}
 READS = {"hget": f"HGET hash:SIZE {KEY}", "zrank": f"ZRANK zset:SIZE {KEY}"}
 WRITES = {
     "hset": f"HSET hash:SIZE {KEY} {VALUE}",
@@ -61,8 +54,7 @@ QUICK = Plan(turns=1, seconds=0.3, changes=10, ahead_s=1, large=20_000)
 
 
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
-    """Measure small values at one durable node, then large ones at three replicas."""
-    yield from _against_set(start_node(sandbox), plan)
+    """Measure at three replicas."""
     nodes = primary_first(start_replicas(sandbox, redis=True))
     empty_bytes, rng = nodes[0].rss_bytes(), random.Random(0)
     # The sorted set comes first, so that the memory is that of its order alone.
@@ -89,29 +81,6 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     yield from _by_size(nodes, plan)
     for name, form in WRITES.items():
         yield _sent(nodes, name, form.replace("SIZE", str(plan.large)), plan)
-
-
-def fill_hashes(node: Node) -> None:
-    """Write the small hashes that ``HGET`` and ``HSET`` use."""
-    fields = " ".join(f"f{at} {VALUE}" for at in range(FIELDS))
-    with closing(RedisLine(node.redis)) as line:
-        for number in range(KEYS):
-            line.succeed(pipeline([f"HSET small:{key_name(number)} {fields}"]), 1)
-
-
-def _against_set(node: Node, plan: Plan) -> Iterator[Row]:
-    fill_hashes(node)
-    commands = {"set": SET} | {name: one for name, (_, one) in AGAINST_SET.items()}
-    orders = {
-        name: Order([node], command, plan.seconds, keys=KEYS)
-        for name, command in commands.items()
-    }
-    outcomes = alternate(orders, plan.turns)
-    node.stop()
-    for name, (what, _) in AGAINST_SET.items():
-        yield Pairs(outcomes[name], outcomes["set"], "SET").cpu(
-            f"merging.{name}", f"{what}, 32 connections"
-        )
 
 
 def _fill(

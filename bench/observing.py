@@ -8,6 +8,7 @@ import platform
 import statistics
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 
@@ -23,6 +24,16 @@ def cpu_s(pid: int) -> float:
     """
     # The clock that clock_getcpuclockid(3) returns; /proc counts in steps of 10 ms.
     return time.clock_gettime(~pid << 3 | 2)
+
+
+def tree_cpu_s(pid: int) -> float:
+    """Like ``cpu_s``, but with its children, also those that have ended."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    spent_s = cpu_s(pid) + (int(fields[13]) + int(fields[14])) / _TICKS_PER_S
+    for listing in Path(f"/proc/{pid}/task").glob("*/children"):
+        with suppress(OSError):
+            spent_s += sum(cpu_s(int(child)) for child in listing.read_text().split())
+    return spent_s
 
 
 def written_bytes() -> int:

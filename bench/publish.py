@@ -75,6 +75,8 @@ def _text(field: str, names: str, run: dict[str, Any]) -> str:
     row = next((row for row in run["rows"] if row["name"] == name), None)
     if row is None or row["value"] is None:
         raise Unpublishable(f"the run has no row {name}; is a program missing?")
+    if isinstance(text := row["samples"].get(path), str):
+        return text
     figure = _sample(row["samples"], path.split(".")) if path else row["value"]
     if figure >= 1000:
         return f"{float(f'{figure:.3g}'):,.0f}"

@@ -93,8 +93,7 @@ def _against_redis(node: Node, redis: Node, plan: Plan) -> Iterator[Row]:
 def primary_first(nodes: list[Node]) -> list[Node]:
     """Return the nodes of a cluster, beginning with the primary."""
     with closing(RedisLine(nodes[0].redis)) as line:
-        question = pipeline(["SENTINEL GET-MASTER-ADDR-BY-NAME kvs"])
-        _, _, host, _, port = line.succeed(question, 5)
+        host, port = line.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "kvs")
     primary = Address(host.decode(), int(port))
     return sorted(nodes, key=lambda node: node.redis != primary)
 

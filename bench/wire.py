@@ -10,10 +10,10 @@ import json
 import socket
 import ssl
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from types import TracebackType
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from urllib.parse import quote
 
 RECV_BYTES = 2**18
@@ -21,6 +21,9 @@ ASK_S = 5.0
 REPLY_S = 30.0
 FORM = "application/x-www-form-urlencoded"
 JSON = "application/json"
+
+Command = Sequence[object]
+"""The words of a Redis command; each is sent as its text, which must be ASCII."""
 
 
 class Address(NamedTuple):
@@ -204,14 +207,20 @@ class Client:
 
 def pipeline(commands: Iterable[str]) -> bytes:
     """Write Redis commands, whose words are separated by spaces."""
+    return encode(map(str.split, commands))
+
+
+def encode(commands: Iterable[Command]) -> bytes:
+    """Write Redis commands."""
     lines = []
-    for words in map(str.split, commands):
+    for command in commands:
+        words = list(map(str, command))
         lines += [f"*{len(words)}", *(f"${len(word)}\r\n{word}" for word in words)]
     return "\r\n".join([*lines, ""]).encode()
 
 
 class RedisLine:
-    """A blocking connection to a Redis port, which reads replies as lines."""
+    """A blocking connection to a Redis port, which reads lines or whole replies."""
 
     def __init__(
         self,
@@ -242,10 +251,31 @@ class RedisLine:
             raise BrokenAnswer("the connection ended")
         return lines
 
-    def read_text(self) -> bytes:
-        """Wait for a reply that is one line, or a string of any number of lines."""
-        [line] = self.read(1)
-        return self._replies.read(int(line[1:]) + 2) if line[:1] == b"$" else line
+    def read_reply(self) -> Any:
+        """
+        Wait for one reply: bytes, a number, None, or a list of replies.
+
+        :raises BrokenAnswer: if it is an error, or contains one.
+        """
+        line = self._replies.readline()
+        kind, rest = line[:1], line[1:-2]
+        if kind in (b"$", b"*") and rest == b"-1":
+            return None
+        match kind:
+            case b"$":
+                return self._replies.read(int(rest) + 2)[:-2]
+            case b"*":
+                return [self.read_reply() for _ in range(int(rest))]
+            case b":":
+                return int(rest)
+            case b"+":
+                return rest
+        raise BrokenAnswer(f"{line!r:.200}" if line else "the connection ended")
+
+    def call(self, *words: object) -> Any:
+        """Send one command, and return its reply as ``read_reply`` does."""
+        self.send(encode([words]))
+        return self.read_reply()
 
     def succeed(self, commands: bytes, count: int) -> list[bytes]:
         """Send and read; raise ``BrokenAnswer`` if a reply is an error."""

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
 
@@ -18,27 +17,14 @@ from twisted_kvs.client.protocol import calls
 from twisted_kvs.client.protocol.session import Send, Session
 
 from .alternatives import etcd_put, start_etcd
-from .load import LAST_PAYLOAD, REDIS_SET, Order, fill, key_name, put
-from .observing import median
-from .pairs import Pairs, alternate, spread
+from .load import LAST_PAYLOAD, REDIS_SET, Order, fill, put
+from .pairs import Pairs, alternate
 from .processes import Node, Sandbox, installed, start_node, start_replicas
-from .report import Row, row, without
-from .wire import RedisLine, pipeline
+from .report import Row, without
 
 ETCD_TARGETS = {1: 1.2, 3: 1.2}
 """For each number of nodes."""
 CPU_TARGET = 1.15
-PIPELINED = 500
-SET = f"SET {{key}} {'x' * 100}"
-PIPELINES = {
-    "set_ex": ("SET with EX", [f"{SET} EX 60"], 1.3),
-    "mixed": (
-        "INCR, EXPIRE, HSET and SET",
-        ["INCR n:{key}", "EXPIRE n:{key} 60", "HSET h:{key} field {turn}", SET],
-        None,
-    ),
-}
-"""What the row says, the commands for each key, and the target."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,10 +36,9 @@ class Plan:
     seconds: float = 4.0
     """A node compacts every two seconds; a run should have a whole number of these."""
     keys: int = 10_000
-    pipelines: int = 15
 
 
-QUICK = Plan(turns=1, warm_s=0.1, seconds=0.3, keys=500, pipelines=1)
+QUICK = Plan(turns=1, warm_s=0.1, seconds=0.3, keys=500)
 
 
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
@@ -65,7 +50,6 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
         fill(node, plan.keys)
     yield from _client(nodes, plan)
     yield _expiring(nodes[0], nodes[1], plan)
-    yield from _pipelines(nodes, plan)
 
 
 def _order(
@@ -127,39 +111,3 @@ def _expiring(plain: Node, expiring: Node, plan: Plan) -> Row:
     return Pairs(outcomes["expiring"], outcomes["plain"], "SET").cpu(
         "writes.set_ex", "SET with EX, 32 connections", at_most=CPU_TARGET
     )
-
-
-def _pipelines(nodes: list[Node], plan: Plan) -> Iterator[Row]:
-    """Time single pipelines; redis-benchmark cannot mix commands."""
-    kinds = {"plain": [SET]} | {name: one for name, (_, one, _) in PIPELINES.items()}
-    times: dict[str, list[float]] = {name: [] for name in kinds}
-    # The first turn creates the keys, and does not count.
-    for turn in range(plan.pipelines + 1):
-        for node, (name, forms) in zip(nodes, kinds.items(), strict=True):
-            keys = map(key_name, range(PIPELINED // len(forms)))
-            commands = [one.format(key=key, turn=turn) for key in keys for one in forms]
-            times[name].append(_pipeline_ms(node, pipeline(commands)))
-    plain = times["plain"][1:]
-    for name, (what, _, at_most) in PIPELINES.items():
-        took = times[name][1:]
-        ratios = [one / other for one, other in zip(took, plain, strict=True)]
-        yield row(
-            f"writes.pipeline_{name}",
-            f"time of a pipeline of {PIPELINED}: {what}",
-            median(ratios),
-            unit=" x SET",
-            at_most=at_most,
-            besides=(
-                f"{spread(ratios)}; {median(took):.1f} ms against "
-                f"{median(plain):.1f} ms"
-            ),
-            samples={"ratios": ratios, "ms": took, "plain_ms": plain},
-        )
-
-
-def _pipeline_ms(node: Node, commands: bytes) -> float:
-    with closing(RedisLine(node.redis)) as line:
-        line.succeed(pipeline(["PING"]), 1)
-        began = time.perf_counter()
-        line.succeed(commands, PIPELINED)
-        return (time.perf_counter() - began) * 1000

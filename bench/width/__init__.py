@@ -1,0 +1,1 @@
+"""Times each family of features, through each interface; see ``rows.py``."""

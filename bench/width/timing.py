@@ -1,0 +1,96 @@
+"""
+Times one job at several stores.
+
+A node answers a ``DEL``, and removes the tombstone seconds later.  So the CPU time of a
+job that writes counts until the store is idle again.  The next store begins meanwhile,
+or these waits would take most of a run.
+
+The speed of a shared machine changes within a second.  So the two stores of a pair
+take turns within the job, as often as its replies allow.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+
+from ..processes import RunFailed
+from ..settling import BUSY_S
+from .jobs import Job
+from .stores import Store
+
+TURN_S = 0.02
+POLL_S = 0.2
+IDLE_CORES = 0.05
+
+
+class Run:
+    """One job at one store."""
+
+    def __init__(self, job: Job, store: Store) -> None:
+        self.job, self.store = job, store
+        self.replies: list[object] = []
+        self.reply_us = self.idle_us = 0.0
+        """CPU time of an item until the last reply, and until the store is idle."""
+        self._work = job.work(store)
+        self._began_s: float | None = None
+        self._written_at = store.written_at()
+
+    def take_turn(self) -> bool:
+        """Go on for a short time; return whether the job has more to do."""
+        if self._began_s is None:
+            self._began_s = self.store.cpu_s()
+        ends_at, count = time.monotonic() + TURN_S, len(self.replies)
+        for reply in self._work:
+            self.replies.append(reply)
+            if time.monotonic() > ends_at:
+                break
+        if len(self.replies) == count:
+            return False
+        self.reply_us = self.idle_us = self._item_us()
+        return True
+
+    def finish(self, quiet_s: float) -> None:
+        """Count the work that the writes of the job have left behind."""
+        if self.store.written_at() != self._written_at:
+            until_idle(self.store, quiet_s)
+            self.idle_us = self._item_us()
+
+    def _item_us(self) -> float:
+        assert self._began_s is not None
+        # Less the idle use, a very short job could come out below zero.
+        return max(self.store.cpu_s() - self._began_s, 1e-6) / self.job.items * 1e6
+
+
+def time_runs(groups: Iterable[Sequence[Run]], quiet_s: float) -> None:
+    """Run one group after the other; the runs of a group take turns."""
+    with ThreadPoolExecutor(max_workers=64) as pool:
+        waits = []
+        for group in groups:
+            busy = list(group)
+            while busy:
+                busy = [run for run in busy if run.take_turn()]
+            waits += [pool.submit(run.finish, quiet_s) for run in group]
+        for wait in waits:
+            wait.result()
+
+
+def until_idle(store: Store, quiet_s: float) -> None:
+    """
+    Wait until a store has not written for ``quiet_s``, and no longer computes.
+
+    :raises RunFailed: if that takes too long.
+    """
+    began = changed = time.monotonic()
+    written_at, is_busy = store.written_at(), quiet_s > 0
+    while is_busy:
+        before_s = store.cpu_s()
+        time.sleep(POLL_S)
+        now = time.monotonic()
+        if now - began > BUSY_S:
+            raise RunFailed(f"a store is not idle after {BUSY_S:g} s")
+        if (latest := store.written_at()) != written_at:
+            written_at, changed = latest, now
+        computes = store.cpu_s() - before_s > IDLE_CORES * POLL_S
+        is_busy = computes or now - changed < quiet_s
