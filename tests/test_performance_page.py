@@ -21,7 +21,7 @@ from bench.publish import (
     rewrite,
     rewrite_rates,
 )
-from bench.report import Row, as_json, without
+from bench.report import Row, as_json, row, without
 from twisted_kvs.transfer.fit import node_rates
 
 PERFORMANCE, README = PAGES
@@ -83,6 +83,11 @@ class PublishTests(SynchronousTestCase):
         self.assertEqual(
             rewrite(PAGE, TEMPLATE, self.measured), PAGE.replace("old", new)
         )
+
+    def test_a_sample_may_be_a_text(self) -> None:
+        found = row("redis.set", "SET", 1, samples={"worst_job": "KEYS"})
+        new = rewrite(PAGE, {"redis": "{redis.set:worst_job}\n"}, run_with(found))
+        self.assertEqual(new, PAGE.replace("old", "KEYS"))
 
     def test_rates(self) -> None:
         """The package gets the rates that ``kvs import --check`` quotes."""

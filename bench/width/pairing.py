@@ -3,12 +3,18 @@ Runs the jobs of a family at pairs of stores: this checkout, and Redis or anothe
 
 Each pair has new stores, and all of them run the same jobs in the same order.  So both
 sides of a pair begin each job with the same data and the same history.
+
+Waits for idle stores would take most of a run.  So while a pair compacts, the next one
+runs the job, and while all of them do, another family goes on.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+import sys
+import time
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack, closing
 from os.path import commonprefix
 from pathlib import Path
 from typing import NamedTuple
@@ -19,9 +25,11 @@ from ..processes import Sandbox
 from .jobs import Job
 from .plans import FAMILIES, Plan
 from .stores import Store
-from .timing import Run, time_runs, until_idle
+from .timing import Run, take_turns, until_idle
 
 IDLE_USE_S = 2.0
+FAMILIES_AT_ONCE = 2
+POLL_S = 0.02
 
 
 class Pair(NamedTuple):
@@ -33,47 +41,84 @@ class Pair(NamedTuple):
 
 
 PairsBySize = Mapping[int, Sequence[Pair]]
+Outcomes = list[tuple[Job, PairsBySize]]
+_Waits = list[Future[None]]
 
 
-def run_family(
-    sandbox: Sandbox, family: str, other: Path | None, plan: Plan
-) -> Iterator[tuple[Job, PairsBySize]]:
+def run_families(
+    sandbox: Sandbox, other: Path | None, plan: Plan
+) -> Generator[tuple[str, Outcomes], None, None]:
     """
-    Yield each job that has run.  Those before a chosen job run too, to prepare it.
+    Yield each family when its jobs have run.  Only one job sends at a time.
 
     :param other: the directory of the other checkout; None: Redis.
     """
+    left = plan.families
+    running: dict[str, Generator[_Waits, None, Outcomes]] = {}
+    waits: dict[str, _Waits] = {}
+    with ExitStack() as stack:
+        while left or running:
+            if left and len(running) < FAMILIES_AT_ONCE:
+                family = left.pop(0)
+                print(f"{time.strftime('%X')}   {family} ...", file=sys.stderr)
+                steps = _run_family(sandbox, family, other, plan)
+                running[family], waits[family] = stack.enter_context(closing(steps)), []
+            for family in [x for x in running if all(one.done() for one in waits[x])]:
+                for wait in waits[family]:
+                    wait.result()
+                try:
+                    waits[family] = next(running[family])
+                except StopIteration as end:
+                    del running[family]
+                    yield family, end.value
+            time.sleep(POLL_S)
+
+
+def _run_family(
+    parent: Sandbox, family: str, other: Path | None, plan: Plan
+) -> Generator[_Waits, None, Outcomes]:
+    """Run the jobs up to the last chosen one; yield what the next must wait for."""
     sizes = plan.sizes[-1:] if other else plan.sizes
     jobs = {n: list(FAMILIES[family](n, plan.calls)) for n in sizes}
-    stores = {
-        n: [_start_pair(sandbox, other, plan) for _ in range(plan.pairs)] for n in sizes
-    }
-    _calibrate([one for n in sizes for pair in stores[n] for one in pair], plan)
-    listed = jobs[sizes[-1]]
+    listed, outcomes = jobs[sizes[-1]], Outcomes()
     last = max(at for at, job in enumerate(listed) if plan.has(family, job))
-    for at, job in enumerate(listed):
-        # An untimed job after the last chosen one may check what that has done.
-        if at > last and job.name:
-            break
-        pairs = {n: [_pair(jobs[n][at], *two) for two in stores[n]] for n in sizes}
-        time_runs(_groups([one for n in sizes for one in pairs[n]], at), plan.quiet_s)
-        yield job, pairs
+    # The sandbox closes first: the end of its servers ends all waits.
+    with (
+        ThreadPoolExecutor(2 * plan.pairs * len(sizes)) as pool,
+        Sandbox(parent=parent.directory) as sandbox,
+    ):
+        stores = {n: _start_pairs(sandbox, other, plan) for n in sizes}
+        every = [one for n in sizes for pair in stores[n] for one in pair]
+        yield [pool.submit(_calibrate, store, plan) for store in every]
+        for at, job in enumerate(listed):
+            # An untimed job after the last chosen one may check what that has done.
+            if at > last and job.name:
+                break
+            pairs = {n: [_pair(jobs[n][at], *two) for two in stores[n]] for n in sizes}
+            waits = []
+            for group in _groups([one for n in sizes for one in pairs[n]], at):
+                take_turns(group)
+                waits += [pool.submit(run.finish, plan.quiet_s) for run in group]
+            yield waits
+            outcomes.append((job, pairs))
+        for store in every:
+            store.line.close()
+    return outcomes
 
 
-def _start_pair(
+def _start_pairs(
     sandbox: Sandbox, other: Path | None, plan: Plan
-) -> tuple[Store, Store]:
-    return Store(sandbox, PROJECT, plan.nodes), Store(sandbox, other, plan.nodes)
+) -> list[tuple[Store, Store]]:
+    return [
+        (Store(sandbox, PROJECT, plan.nodes), Store(sandbox, other, plan.nodes))
+        for _ in range(plan.pairs)
+    ]
 
 
-def _calibrate(stores: Sequence[Store], plan: Plan) -> None:
-    def calibrate(store: Store) -> None:
+def _calibrate(store: Store, plan: Plan) -> None:
+    if plan.waits_until_idle:
         until_idle(store, plan.quiet_s)
         store.measure_idle_use(IDLE_USE_S)
-
-    if plan.waits_until_idle:
-        with ThreadPoolExecutor(len(stores)) as pool:
-            list(pool.map(calibrate, stores))
 
 
 def _pair(job: Job, ours: Store, theirs: Store) -> Pair:

@@ -6,9 +6,8 @@ Invariant: a job whose replies differ has no row, and fails the run.
 
 from __future__ import annotations
 
-import sys
-import time
 from collections.abc import Iterator, Mapping
+from contextlib import closing
 
 from ..alternatives import checkout_name, unpacked
 from ..observing import median
@@ -16,36 +15,35 @@ from ..pairs import spread
 from ..processes import RunFailed, Sandbox
 from ..report import Row, row, shown
 from .jobs import Job
-from .pairing import PairsBySize, difference, run_family
+from .pairing import PairsBySize, difference, run_families
 from .plans import BESIDE_REDIS, Plan
 
 DEARER_MAX = 1.1
 
 PUBLISHED = Plan(parts=tuple(BESIDE_REDIS), sizes=(20_000,))
-QUICK = Plan(pairs=1, sizes=(500,), calls=10, waits_until_idle=False)
+QUICK = Plan(pairs=1, sizes=(500,), calls=20, waits_until_idle=False)
 
 
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """
-    Measure one family after the other.
+    Measure the chosen jobs.
 
     :raises RunFailed: after the last row, if replies have differed.
     """
     other = plan.checkout and unpacked(sandbox, plan.checkout)
     faults = []
-    for family in plan.families:
-        print(f"{time.strftime('%X')}   {family} ...", file=sys.stderr, flush=True)
-        ratios = {}
-        with Sandbox(parent=sandbox.directory) as own:
-            for job, pairs in run_family(own, family, other, plan):
+    with closing(run_families(sandbox, other, plan)) as families:
+        for family, outcomes in families:
+            ratios = {}
+            for job, pairs in outcomes:
                 if fault := difference(job, pairs):
                     faults.append(f"{family}.{job.name or '(untimed)'}: {fault}")
                 elif plan.has(family, job):
                     yield from (rows := list(_rows(family, job, pairs, plan)))
                     if job.in_redis and rows[0].value:
                         ratios[job.what] = rows[0].value
-        if ratios and plan.has_whole(family) and not other and not faults:
-            yield _summary(family, ratios, plan)
+            if ratios and plan.has_whole(family) and not other and not faults:
+                yield _summary(family, ratios, plan)
     if faults:
         raise RunFailed("\n  ".join(["replies differ", *faults]))
 

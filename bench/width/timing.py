@@ -1,9 +1,8 @@
 """
-Times one job at several stores.
+Times one job at one store.
 
 A node answers a ``DEL``, and removes the tombstone seconds later.  So the CPU time of a
-job that writes counts until the store is idle again.  The next store begins meanwhile,
-or these waits would take most of a run.
+job that writes counts until the store is idle again.
 
 The speed of a shared machine changes within a second.  So the two stores of a pair
 take turns within the job, as often as its replies allow.
@@ -12,8 +11,7 @@ take turns within the job, as often as its replies allow.
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Sequence
 
 from ..processes import RunFailed
 from ..settling import BUSY_S
@@ -63,17 +61,10 @@ class Run:
         return max(self.store.cpu_s() - self._began_s, 1e-6) / self.job.items * 1e6
 
 
-def time_runs(groups: Iterable[Sequence[Run]], quiet_s: float) -> None:
-    """Run one group after the other; the runs of a group take turns."""
-    with ThreadPoolExecutor(max_workers=64) as pool:
-        waits = []
-        for group in groups:
-            busy = list(group)
-            while busy:
-                busy = [run for run in busy if run.take_turn()]
-            waits += [pool.submit(run.finish, quiet_s) for run in group]
-        for wait in waits:
-            wait.result()
+def take_turns(runs: Sequence[Run]) -> None:
+    """Go on until each run has its last reply."""
+    while runs:
+        runs = [run for run in runs if run.take_turn()]
 
 
 def until_idle(store: Store, quiet_s: float) -> None:

@@ -29,9 +29,9 @@ def jobs(n: int, calls: int) -> Iterator[Job]:
     work = piped(("HGET", "h", f"f{i}") for i in scattered(10 * calls, n))
     yield Job("hget", "HGET, piped", 10 * calls, work)
     yield Job(
-        "hgetall", "HGETALL", 10 * n, singly([("HGETALL", "h")] * 10), same=unordered
+        "hgetall", "HGETALL", 6 * n, singly([("HGETALL", "h")] * 6), same=unordered
     )
-    yield Job("hscan", "HSCAN", 5 * n, scans("HSCAN h", 5))
+    yield Job("hscan", "HSCAN", 8 * n, scans("HSCAN h", 8))
 
     head = f"HSETEX h EX 9999 FIELDS {min(calls, BATCH)}"
     timed = batches(head, calls, lambda i: (f"f{scatter(i, n)}", VALUE))

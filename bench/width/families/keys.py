@@ -30,9 +30,9 @@ def jobs(n: int, calls: int) -> Iterator[Job]:
     yield Job("scan", "SCAN", 5 * n, scans("SCAN", 5))
     yield Job("keys", "KEYS", 8 * n, singly([("KEYS", "*7")] * 8), same=unordered)
     names = "EXISTS", "TTL", "TYPE"
-    work = piped((name, f"k{i}") for i in scattered(3 * calls, n) for name in names)
-    yield Job("exists", "EXISTS, TTL and TYPE, piped", 9 * calls, work)
-    yield Job("dbsize", "DBSIZE", calls, singly([("DBSIZE",)] * calls))
+    work = piped((name, f"k{i}") for i in scattered(6 * calls, n) for name in names)
+    yield Job("exists", "EXISTS, TTL and TYPE, piped", 18 * calls, work)
+    yield Job("dbsize", "DBSIZE", 3 * calls, singly([("DBSIZE",)] * 3 * calls))
     work = piped(("EXPIRE", f"k{i}", 9999) for i in range(n // 4))
     yield Job("expire", "EXPIRE, piped", n // 4, work)
     yield Job(

@@ -21,10 +21,10 @@ def jobs(n: int, calls: int) -> Iterator[Job]:
     yield Job("sadd", "SADD in batches", 2 * n, singly(added))
     work = piped(("SISMEMBER", "b", f"m{i}") for i in scattered(10 * calls, n))
     yield Job("sismember", "SISMEMBER, piped", 10 * calls, work)
-    work = singly([("SMEMBERS", "a")] * 20)
-    yield Job("smembers", "SMEMBERS", 20 * n, work, same=unordered)
-    work = singly([("SINTER", "a", "b")] * 10)
-    yield Job("sinter", "SINTER", 20 * n, work, same=unordered)
+    work = singly([("SMEMBERS", "a")] * 10)
+    yield Job("smembers", "SMEMBERS", 10 * n, work, same=unordered)
+    work = singly([("SINTER", "a", "b")] * 6)
+    yield Job("sinter", "SINTER", 12 * n, work, same=unordered)
     yield Job(
         "srandmember",
         "SRANDMEMBER and SCARD, piped",

@@ -30,9 +30,9 @@ def jobs(n: int, calls: int) -> Iterator[Job]:
 
     yield untimed([("SET", "log", "x" * 20 * n), ("SETBIT", "bits", 160 * n, 1)])
     work = singly(
-        [("APPEND", "log", VALUE), ("SETRANGE", "log", 9, VALUE)] * (calls // 10)
+        [("APPEND", "log", VALUE), ("SETRANGE", "log", 9, VALUE)] * (calls // 20)
     )
-    yield Job("append", "APPEND and SETRANGE", calls // 10 * 2, work)
+    yield Job("append", "APPEND and SETRANGE", calls // 20 * 2, work)
     work = piped(("SETBIT", "bits", 160 * i, 1) for i in scattered(2 * calls, n))
     yield Job("setbit", "SETBIT, piped", 2 * calls, work)
     work = piped(("GETBIT", "bits", 160 * i) for i in scattered(5 * calls, n))
@@ -40,8 +40,8 @@ def jobs(n: int, calls: int) -> Iterator[Job]:
     work = piped([("BITCOUNT", "log"), ("BITPOS", "bits", 1, 9)] * (calls // 5), 20)
     yield Job("bitcount", "BITCOUNT and BITPOS", calls // 5 * 2 * n, work)
 
-    work = singly(batches("PFADD hll", 5 * n, lambda i: [i]))
-    yield Job("pfadd", "PFADD in batches", 5 * n, work)
+    work = singly(batches("PFADD hll", 3 * n, lambda i: [i]))
+    yield Job("pfadd", "PFADD in batches", 3 * n, work)
     rounds = [(("PFADD", "hll", -i), ("PFCOUNT", "hll")) for i in range(calls)]
     work = piped(command for two in rounds for command in two)
     yield Job("pfcount", "PFADD and PFCOUNT, piped", 2 * calls, work)

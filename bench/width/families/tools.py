@@ -9,6 +9,7 @@ from pathlib import Path
 from ..jobs import (
     Job,
     Work,
+    untimed,
 )
 from ..stores import Store
 
@@ -37,7 +38,8 @@ def jobs(n: int, calls: int) -> Iterator[Job]:
     yield job("get", "kvs get", STARTS, _program(*KVS, "get", "a/1", times=STARTS))
     yield job("ls", "kvs ls", n, _program(*KVS, "ls", "--recursive"))
     yield job("export", "kvs export", n, partial(_backup, ("export", "--output")))
-    yield job("import", "kvs import", n, partial(_backup, ("import", "--overwrite")))
+    yield untimed([("FLUSHDB",)])
+    yield job("import", "kvs import", n, partial(_backup, ("import",)))
     yield job("start", "start after kill -9", 1, _restart)
 
 

@@ -45,8 +45,8 @@ def jobs(n: int, calls: int) -> Iterator[Job]:
     yield job("copy", "GET /v1/watch, first copy", 2 * n, work)
     work = partial(_write_watched, count=n // 2)
     yield job("watch", f"MSET with {WATCHERS} watchers", n // 2, work)
-    gets = [(f"/kv-store/a/{i}", None) for i in scattered(2 * calls, n)]
-    yield job("get", "GET of one key", 2 * calls, _requests(gets, _field("value")))
+    gets = [(f"/kv-store/a/{i}", None) for i in scattered(calls, n)]
+    yield job("get", "GET of one key", calls, _requests(gets, _field("value")))
 
 
 def _requests(

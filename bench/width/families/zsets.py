@@ -20,8 +20,8 @@ def jobs(n: int, calls: int) -> Iterator[Job]:
     """Use sorted sets of ``n`` members."""
     work = singly(batches("ZADD z", n, lambda i: (scatter(i, n), f"m{i}")))
     yield Job("zadd", "ZADD in batches", n, work)
-    work = piped(("ZINCRBY", "z", 1, f"m{i}") for i in scattered(2 * calls, n))
-    yield Job("zincrby", "ZINCRBY, piped", 2 * calls, work)
+    work = piped(("ZINCRBY", "z", 1, f"m{i}") for i in scattered(calls, n))
+    yield Job("zincrby", "ZINCRBY, piped", calls, work)
     rounds = [
         (("ZRANK", "z", f"m{i}"), ("ZRANGE", "z", i, i + 9, "WITHSCORES"))
         for i in scattered(3 * calls, n)
