@@ -5,7 +5,7 @@ Each pair has new stores, and all of them run the same jobs in the same order.  
 sides of a pair begin each job with the same data and the same history.
 
 Waits for idle stores would take most of a run.  So while a pair compacts, the next one
-runs the job, and while all of them do, another family goes on.
+runs the job, and while all of them do, other families go on.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ from ..processes import Sandbox
 from .jobs import Job
 from .plans import FAMILIES, Plan
 from .stores import Store
-from .timing import Run, take_turns, until_idle
+from .timing import Run, take_turns, until_clean
 
 IDLE_USE_S = 2.0
-FAMILIES_AT_ONCE = 2
+FAMILIES_AT_ONCE = 4
 POLL_S = 0.02
 
 
@@ -117,7 +117,7 @@ def _start_pairs(
 
 def _calibrate(store: Store, plan: Plan) -> None:
     if plan.waits_until_idle:
-        until_idle(store, plan.quiet_s)
+        until_clean(store)
         store.measure_idle_use(IDLE_USE_S)
 
 

@@ -32,8 +32,14 @@ BESIDE_REDIS = {
     "pubsub": pubsub.jobs,
 }
 FAMILIES = BESIDE_REDIS | {"web": web.jobs, "tools": tools.jobs}
-QUIET_S = {1: 2.7, 3: 7.0}
-"""By the number of nodes.  They compact every two seconds, once all have reported."""
+QUIET_S = {1: 4.0, 3: 11.0}
+"""
+By the number of nodes, how long a store must not write to count as idle.
+
+One node compacts at least every three seconds, and cleans up after five.  Three wait
+for each other's reports, and may clean up in between.  So for them the clean-up always
+counts.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -66,6 +66,10 @@ def _row(name: str, what: str, pairs: PairsBySize, field: str, plan: Plan) -> Ro
     }
     ratios = [one / other for one, other in zip(ours[size], theirs[size], strict=False)]
     besides = [spread(ratios)] if ratios else []
+    if plan.checkout and field == "idle_us":
+        both = [(one.ours, one.theirs) for one in pairs[size] if one.theirs]
+        cleaned = median([one.clean_us / other.clean_us for one, other in both])
+        besides.append(f"{shown(cleaned)} x with the clean-up")
     for n in reversed(list(pairs)):
         against = f" against {shown(median(theirs[n]))}" if ratios else ""
         besides.append(f"{shown(median(ours[n]))}{against} us at n = {n}")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import time
+from collections.abc import Iterator
 from contextlib import suppress
 from http.client import HTTPConnection
 from pathlib import Path
@@ -93,19 +94,25 @@ class Store:
         time.sleep(seconds)
         self._idle_cores = (self.cpu_s() - before_s) / (time.monotonic() - began)
 
-    def written_at(self) -> int:
+    def written_at(self) -> float:
         """
-        Return a number that changes when a node writes to its disk.
+        Return the Unix time at which a node has last written to its disk.
 
         Asking for the status would cost the node CPU time.  For Redis it is always 0,
         because Redis does its work before it replies.
         """
-        times = [0]
+        return max((file.st_mtime for file in self._files("*")), default=0)
+
+    def is_clean(self) -> bool:
+        """Whether all nodes have emptied their logs, which ends their clean-up."""
+        logs = *self._files("*-wal"), *self._files("*.commits")
+        return not any(log.st_size for log in logs)
+
+    def _files(self, pattern: str) -> Iterator[os.stat_result]:
         for directory in filter(None, (one.directory for one in self._servers)):
-            for name in os.listdir(directory):
+            for path in directory.glob(pattern):
                 with suppress(FileNotFoundError):
-                    times.append((directory / name).stat().st_mtime_ns)
-        return max(times)
+                    yield path.stat()
 
 
 def fetch(

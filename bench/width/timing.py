@@ -2,7 +2,9 @@
 Times one job at one store.
 
 A node answers a ``DEL``, and removes the tombstone seconds later.  So the CPU time of a
-job that writes counts until the store is idle again.
+job that writes counts until the store is idle again.  Five to ten seconds after its
+last commit, an idle node also cleans up its files.  The next job waits for that, or it
+would pay for it.
 
 The speed of a shared machine changes within a second.  So the two stores of a pair
 take turns within the job, as often as its replies allow.
@@ -13,7 +15,6 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 
-from ..processes import RunFailed
 from ..settling import BUSY_S
 from .jobs import Job
 from .stores import Store
@@ -29,8 +30,8 @@ class Run:
     def __init__(self, job: Job, store: Store) -> None:
         self.job, self.store = job, store
         self.replies: list[object] = []
-        self.reply_us = self.idle_us = 0.0
-        """CPU time of an item until the last reply, and until the store is idle."""
+        self.reply_us = self.idle_us = self.clean_us = 0.0
+        """CPU time of an item until the last reply, idleness, and the clean-up."""
         self._work = job.work(store)
         self._began_s: float | None = None
         self._written_at = store.written_at()
@@ -46,14 +47,16 @@ class Run:
                 break
         if len(self.replies) == count:
             return False
-        self.reply_us = self.idle_us = self._item_us()
+        self.reply_us = self.idle_us = self.clean_us = self._item_us()
         return True
 
     def finish(self, quiet_s: float) -> None:
-        """Count the work that the writes of the job have left behind."""
-        if self.store.written_at() != self._written_at:
+        """Count the work that the writes of the job have left behind; 0: none."""
+        if quiet_s and self.store.written_at() != self._written_at:
             until_idle(self.store, quiet_s)
             self.idle_us = self._item_us()
+            until_clean(self.store)
+            self.clean_us = self._item_us()
 
     def _item_us(self) -> float:
         assert self._began_s is not None
@@ -68,20 +71,19 @@ def take_turns(runs: Sequence[Run]) -> None:
 
 
 def until_idle(store: Store, quiet_s: float) -> None:
-    """
-    Wait until a store has not written for ``quiet_s``, and no longer computes.
+    """Wait until a store has not written for ``quiet_s``, and no longer computes."""
 
-    :raises RunFailed: if that takes too long.
-    """
-    began = changed = time.monotonic()
-    written_at, is_busy = store.written_at(), quiet_s > 0
-    while is_busy:
+    def is_idle() -> bool:
         before_s = store.cpu_s()
         time.sleep(POLL_S)
-        now = time.monotonic()
-        if now - began > BUSY_S:
-            raise RunFailed(f"a store is not idle after {BUSY_S:g} s")
-        if (latest := store.written_at()) != written_at:
-            written_at, changed = latest, now
         computes = store.cpu_s() - before_s > IDLE_CORES * POLL_S
-        is_busy = computes or now - changed < quiet_s
+        return not computes and time.time() - store.written_at() > quiet_s
+
+    store.primary.until("rest", lambda: is_idle() or None, within_s=BUSY_S, every_s=0)
+
+
+def until_clean(store: Store) -> None:
+    """Wait until an idle store has cleaned up its files."""
+    store.primary.until(
+        "clean-up", lambda: store.is_clean() or None, within_s=BUSY_S, every_s=POLL_S
+    )
