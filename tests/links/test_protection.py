@@ -60,6 +60,21 @@ class NewRuleTests(ShopsCase):
         self.shop("FLUSHALL", at=self.shop.nodes()[1])
         self.assertEqual(self.shop("GET", "offer:1"), b"a")
 
+    def test_at_a_node_that_is_cut_off(self) -> None:
+        """A flush spares the keys of a rule that its node has not heard of."""
+        self.start(office_nodes=3, allow=("stock:",))
+        *others, alone = self.office.nodes()
+        network = self.chain.machines.network
+        network.partition([alone.me], [one.me for one in others])
+        self.advance(8)
+        self.shop("SET", "stock:1", "a")
+        self.chain.set(add=[Rule("push", "stock:")])
+        self.advance(10)
+        self.office("FLUSHDB", at=alone)
+        network.heal()
+        self.advance(20)
+        self.assertEqual(self.office("GET", "shop7:stock:1"), b"a")
+
     def test_at_head_office(self) -> None:
         """``FLUSHALL`` spares the keys of a shop from its first contact on."""
         self.start()

@@ -5,8 +5,10 @@ from __future__ import annotations
 from tests.memory_limits import patch_limits
 from tests.selection import slow
 from twisted_kvs.commands import meter
+from twisted_kvs.core.replica.operations.step_snapshot import StepSnapshot
 from twisted_kvs.requests.write import long_writes
 from twisted_kvs.resp.commands import listings
+from twisted_kvs.runtime.slices import Slices
 
 from .redis_case import OneNodeCase, RedisCase
 
@@ -177,6 +179,24 @@ class LimitTests(RedisCase):
         self.cluster.advance(5)
         self.assertEqual(ask("DBSIZE"), 200)
 
+    def test_long_step_of_another_database_goes_on(self) -> None:
+        self.patch(meter, "SHORT_US_MAX", 100)
+        self.start(1, k=1)
+        reader, ask = self.connect(), self.connect().ask
+        fill(reader.ask, 500)
+        restarts = []
+        restart = StepSnapshot.restart
+        self.patch(StepSnapshot, "restart", lambda one: restarts.append(restart(one)))
+        self.patch(Slices, "pause", lambda step, us: step.end_slice(0.001))
+        reader.send("EVAL", "return #redis.call('keys', '*7')", 0)
+        ask("SELECT", 1)
+        while not restarts:
+            self.cluster.advance(0.001)
+        begun = len(restarts)
+        for _ in range(5):
+            ask("FLUSHDB")
+        self.assertEqual((reader.answer(), len(restarts)), (50, begun))
+
     def test_more_collections_than_fit_into_memory(self) -> None:
         self.patch(meter, "SHORT_US_MAX", 1000)
         patch_limits(self, step_bytes=20_000)
@@ -185,3 +205,40 @@ class LimitTests(RedisCase):
         for n in range(100):
             ask("HSET", f"h{n}", "f", "v")
         self.assertEqual([ask("FLUSHDB"), ask("DBSIZE")], ["OK", 0])
+
+
+@slow
+class MajorityTests(RedisCase):
+    """A flush at the minority removes no majority key."""
+
+    def cut_off(self, **tuned: object) -> None:
+        """Start three nodes, and cut the last one off."""
+        self.start(3, **tuned)
+        self.cluster.advance(2)
+        self.majority, self.minority = self.connect(0).ask, self.connect(2).ask
+        fill(self.majority, 300)
+        self.cluster.advance(1)
+        self.simulation.injector.partition(0b100)
+        self.cluster.advance(8)
+
+    def assert_only_one_stays(self, key: str) -> None:
+        """Write a key at the majority, flush at the minority, and heal."""
+        self.assertEqual(self.majority("SET", key, 1), "OK")
+        self.cluster.advance(1)
+        replica = self.node(2).replica
+        before = sum(replica.applied_vv.values())
+        self.assertEqual(self.minority("FLUSHDB"), "OK")
+        self.assertEqual(sum(replica.applied_vv.values()) - before, 2)
+        self.simulation.injector.heal()
+        self.cluster.advance(20)
+        self.assertEqual(self.majority("KEYS", "*"), [key.encode()])
+
+    def test_pattern_without_a_prefix(self) -> None:
+        self.cut_off(majority_keys=("*:lock",))
+        self.assert_only_one_stays("a:lock")
+
+    def test_prefix_that_only_the_majority_has_found(self) -> None:
+        self.cut_off()
+        self.majority("EVAL", "", 3, "pay:stream", "pay:runs:1", "pay:known:1")
+        self.cluster.advance(3)
+        self.assert_only_one_stays("pay:known:1")

@@ -60,7 +60,8 @@ def _lock(keyspace: Keyspace, database: int, pattern: bytes) -> None:
         number, name = database_and_name(key)
         return number == database and bool(matches(name))
 
-    keyspace.lock_pattern((database, pattern), is_match)
+    prefixes = beginnings(database, fixed_bytes(pattern))
+    keyspace.lock_pattern((database, pattern), is_match, prefixes)
 
 
 def names(

@@ -34,7 +34,7 @@ import hashlib
 import sys
 import zlib
 from bisect import bisect_right
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import filterfalse
 
 import msgspec
@@ -145,14 +145,21 @@ class Clear(Struct, frozen=True, eq=False):
     """The clear, its past and ``seen``: all that its readers depend on."""
     flushes: tuple[Dot, ...]
     """Its own dot; if it is settled, the dots of the clears that it has replaced."""
+    is_protected: Callable[[str], bool]
+    """
+    Whether the clear must not beat the concurrent writes of a key.  The other side of a
+    partition may have made it a mirrored or a majority key, unknown to the flush.
+    """
 
     @classmethod
-    def of(cls, version: Version) -> Clear:
+    def of(
+        cls, version: Version, is_protected: Callable[[str], bool] = lambda key: False
+    ) -> Clear:
         """:raises ValueDamaged: if the value is not as it was written."""
         value = _Value.of(version.value)
         keys = KeyRange(prefix_of(version.key), value.spared)
         upto, flushes = join(version.upto, value.seen), value.flushes or (version.dot,)
-        return cls(version, keys, value.seen, upto, flushes)
+        return cls(version, keys, value.seen, upto, flushes, is_protected)
 
     @property
     def is_settled(self) -> bool:
@@ -176,7 +183,10 @@ class Clear(Struct, frozen=True, eq=False):
         if self.is_settled or any(map(self.precedes, written)):
             return ()
         actor, counter = self.version.dot
-        ts = self.version.ts if not kept or self._may_decide(written) else SEAL_TS
+        competes = not kept or (
+            self._may_decide(written) and not self.is_protected(key)
+        )
+        ts = self.version.ts if competes else SEAL_TS
         return (ClearTombstone(actor, counter, key, None, ts, self.upto),)
 
     def _may_decide(self, written: Outlines) -> bool:

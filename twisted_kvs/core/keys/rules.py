@@ -120,6 +120,8 @@ class KeyRules:
         """A checksum that changes with the set of majority keys."""
         sources = patterns | JOB_PATTERNS if self._knows_jobs else patterns
         self._majority_patterns = *sources.majority_keys, *self.found_patterns()
+        self.has_bare_majority = initials(self._majority_patterns) is None
+        """Whether a pattern of majority keys may lack a fixed beginning."""
         away = [*self._majority_patterns]
         if self.usual is LOCAL:
             away += sources.ordered_keys
@@ -207,10 +209,10 @@ class KeyRules:
 
     def spared_prefixes(self, database: int) -> list[str]:
         """
-        Return stored prefixes that all spared keys of a database have, and the state of
-        the owner.  A flush must not remove these keys unseen.
+        Return the stored prefixes of the spared keys of a database, and of the owner's
+        state.  A flush must not remove these keys unseen.  See ``has_bare_majority``.
         """
-        names = fixed_beginnings(self._majority_patterns, database)
+        names = [*filter(None, fixed_beginnings(self._majority_patterns, database))]
         names += self.owned.names(database)
         if self.owner.own_prefix and not database:
             names.append(self.owner.own_prefix.encode())

@@ -371,8 +371,10 @@ class LongStep(Slices):
             self.seen = join(self.seen, join_upto([siblings]))
         return siblings
 
-    def lock_pattern(self, name: object, matches: Callable[[str], bool]) -> None:
-        self.snapshot.lock_pattern(name, matches)
+    def lock_pattern(
+        self, name: object, matches: Callable[[str], bool], prefixes: Collection[str]
+    ) -> None:
+        self.snapshot.lock_pattern(name, matches, prefixes)
         if self._records_reads:
             # Depend on all writes, since a search skips deleted keys unread.
             self.seen = join(self.seen, self.snapshot.frontier.clock)

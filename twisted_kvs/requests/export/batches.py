@@ -28,6 +28,7 @@ from twisted_kvs.commands.node_state.step_context import StateReader
 from twisted_kvs.commands.scripts.catalog import read_catalog
 from twisted_kvs.core.crdt.contents import has_rows
 from twisted_kvs.core.formats.functions import Library
+from twisted_kvs.core.keys.rules import KeyRules
 from twisted_kvs.core.messages.exports import ExportBatch, ExportOptions, Part
 from twisted_kvs.core.messages.results import Entry
 from twisted_kvs.core.payload import Checkpoint
@@ -60,13 +61,16 @@ class BackupBatches:
         *,
         since: Checkpoint | None,
         queries: LocalQueries,
+        rules: KeyRules,
     ) -> None:
         """
         :param store: must not change; ``frontier`` has its vectors.
         :param since: the checkpoint of ``options``.
         """
         self._frontier, self._options, self._queries = frontier, options, queries
-        self._antichains = antichains = PendingSiblings(store, cache_bytes=CACHE_BYTES)
+        self._antichains = antichains = PendingSiblings(
+            store, cache_bytes=CACHE_BYTES, is_protected=rules.is_spared
+        )
         self._context = queries.context_of(
             StateReader(
                 siblings=antichains.durable,

@@ -121,7 +121,12 @@ class ExportSources:
             if given:  # Some of its writes may have been given up during the wait.
                 since = from_reader(given, frontier)
             batches = BackupBatches(
-                store, frontier, options, since=since, queries=self._queries
+                store,
+                frontier,
+                options,
+                since=since,
+                queries=self._queries,
+                rules=self._runtime.key_rules,
             )
         except BaseException:
             store.close()

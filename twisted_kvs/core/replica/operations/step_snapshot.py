@@ -86,6 +86,8 @@ class StepSnapshot:
     def restart(self) -> None:
         """Show the present, for a step that begins again; the locks stay."""
         self._locked = dict.fromkeys(self._locked, False)
+        self._searched: set[str] = set()
+        """The prefixes under which the step has searched or counted keys."""
         self._stages: set[int] = set()
         """The unfinished stages (large deltas, stored but not yet visible) that the
         snapshot has seen from their first part on."""
@@ -165,8 +167,6 @@ class StepSnapshot:
 
     def unstored_keys(self) -> list[str]:
         """Return all keys whose siblings may differ from the durable ones."""
-        if self._cleared:
-            raise MustRestart
         return [*self._present.pending_keys(), *self._former]
 
     def _row_names(self, first: str, count: int) -> list[str]:
@@ -187,8 +187,6 @@ class StepSnapshot:
         """Yield the chosen keys with a prefix, as ``PendingSiblings.search`` does."""
         first = first_searched(prefix, after)
         while first.startswith(prefix):
-            if any(keys.overlaps(prefix) for keys in self._cleared):
-                raise MustRestart
             stored = self._present.names(first, wall_us)
             if not (batch := self._merged(stored, first, len(stored) or 500)):
                 return
@@ -211,8 +209,14 @@ class StepSnapshot:
             self._locked[key] = not siblings
         return siblings
 
-    def lock_pattern(self, name: object, matches: Callable[[str], bool]) -> None:
+    def lock_pattern(
+        self, name: object, matches: Callable[[str], bool], prefixes: Collection[str]
+    ) -> None:
         """Lock all keys that KEYS or SCAN would find, also future ones."""
+        self._searched.update(prefixes)
+        self.is_void |= any(
+            keys.overlaps(p) for keys in self._cleared for p in prefixes
+        )
         if self.locks:
             self._patterns[name] = matches
             self.is_void |= any(map(matches, self._written_by_steps))
@@ -247,7 +251,8 @@ class StepSnapshot:
     def clearing(self, keys: KeyRange) -> None:
         """Record that a flush has deleted a range of keys."""
         self._cleared.append(keys)
-        self.is_void |= bool(self._patterns) or any(key in keys for key in self._locked)
+        self.is_void |= any(map(keys.overlaps, self._searched))
+        self.is_void |= any(key in keys for key in self._locked)
 
     def _keep_former(self, key: str, before: Outlines) -> None:
         self.is_behind = self.is_behind or self.holds(key)

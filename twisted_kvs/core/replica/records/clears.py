@@ -43,8 +43,11 @@ class Scan:
 class Clears:
     """The clears in the applied and in the durable state."""
 
-    def __init__(self, reader: VersionReader) -> None:
+    def __init__(
+        self, reader: VersionReader, is_protected: Callable[[str], bool]
+    ) -> None:
         """Call ``refresh`` next."""
+        self.is_protected = is_protected
         self.applied: list[Clear] = []
         self.durable: list[Clear] = []
         self.scans: dict[Dot, Scan] = {}
@@ -69,7 +72,7 @@ class Clears:
         known = {one.version.dot: one for one in (*self.applied, *self.durable)}
         self.applied, self.durable = (
             [
-                known.get(one.dot) or Clear.of(load(one))
+                known.get(one.dot) or Clear.of(load(one), self.is_protected)
                 for key in sorted(self.keys)
                 for one in stored(key, is_applied)
                 if one.value
