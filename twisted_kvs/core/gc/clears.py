@@ -226,8 +226,8 @@ def clear_key(actor: Actor, keys: KeyRange) -> str:
     """
     Return the key under which a process stores its clears of a range.
 
-    A clear replaces the earlier one of its key, so it must remove all which that one
-    removes.  A clear of another process may have seen more, or may spare less.
+    A clear replaces the earlier one of its key, so it must have seen all which that one
+    has, and spare the same.  A clear of another process may have seen more.
     """
     tag = hashlib.sha256(msgspec.msgpack.encode((actor, keys.spared))).hexdigest()
     return f"{CLEARS}{tag[:_TAG_DIGITS]}{keys.prefix}"

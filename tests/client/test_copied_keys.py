@@ -1,0 +1,64 @@
+"""A continuous copy follows a flush of its source (R65)."""
+
+from __future__ import annotations
+
+import json
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_kvs.client import backup, copied_keys
+from twisted_kvs.client.copied_keys import CopiedKeys
+from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
+
+from .memory import MemoryClient, World
+
+
+class FollowTests(SynchronousTestCase):
+    """The lines of ``backup.follow``."""
+
+    def lines_after_flush(self) -> list[dict[str, object]]:
+        """Follow some keys, flush all but one, and return the next lines."""
+        world = World()
+        world.start(1)
+        [process] = world.cluster.processes
+        ask = SimulatedRedisClient(world.cluster, process.ports.redis).ask
+        for command in ("MSET", "a", 1, "b", 1), ("SELECT", 2), ("SET", b"\xff", 1):
+            ask(*command)
+        with MemoryClient(world, world.names) as kvs:
+            pieces = backup.follow(kvs)
+            self.assertIn(b'"live":true', next(pieces))
+            for command in "MULTI", "FLUSHALL", "SELECT 0", "SET b 2", "EXEC":
+                ask(*command.split())
+            return [*map(json.loads, next(pieces).splitlines())]
+
+    def test_flushed_keys_are_deleted(self) -> None:
+        *deletes, kept, end = self.lines_after_flush()
+        names = {"key": "a"}, {"db": 2, "key_base64": "/w=="}
+        deleted = {"type": "key", "deleted": True}
+        self.assertEqual(deletes, [deleted | name for name in names])
+        self.assertEqual((kept["key"], kept["value"], end["live"]), ("b", "2", True))
+
+    def test_too_many_keys_get_a_reset(self) -> None:
+        self.patch(copied_keys, "NAMES_MAX", 2)
+        kinds = [line["type"] for line in self.lines_after_flush()]
+        self.assertEqual(kinds, ["reset", "key", "checkpoint"])
+
+
+class CopiedKeysTests(SynchronousTestCase):
+    """What a follower remembers."""
+
+    def setUp(self) -> None:
+        self.copied = CopiedKeys()
+        self.assertFalse(self.copied.hide_reset(is_stale=False))
+        self.copied.note({(0, "a"): True, (0, "b"): True}, is_live=True)
+
+    def test_second_reset_during_the_listing(self) -> None:
+        for name in "b", "c":
+            self.assertTrue(self.copied.hide_reset(is_stale=False))
+            self.assertEqual(self.copied.note({(0, name): True}, is_live=False), [])
+        self.assertTrue(self.copied.owes_deletes)
+        self.assertEqual(self.copied.note({}, is_live=True), [(0, "a"), (0, "b")])
+
+    def test_source_that_lost_writes_deletes_nothing(self) -> None:
+        self.assertFalse(self.copied.hide_reset(is_stale=True))
+        self.assertEqual(self.copied.note({}, is_live=True), [])
