@@ -121,6 +121,23 @@ class LoneReadTests(PagesCase):
         self.assertLess(self.ask("OBJECT", "IDLETIME", "h"), 5)
 
 
+class HyperLogLogTests(PagesCase):
+    """The cache keeps decoded HyperLogLogs."""
+
+    def test_decoded_once(self) -> None:
+        self.begin()
+        self.ask("PFADD", "k", "a")
+        with traced() as calls:
+            replies = piped(self, self.line, "PFCOUNT k; PFADD k b;" * 2 + "PFCOUNT k")
+        self.assertEqual(replies, [1, 1, 2, 0, 2])
+        self.assertEqual(calls.count("decode"), 1)
+
+    def test_a_copy_keeps_its_estimate(self) -> None:
+        self.begin()
+        pipeline = "PFADD k a; PFCOUNT k; COPY k c; PFADD k b; PFCOUNT c; PFCOUNT k"
+        self.assertEqual(piped(self, self.line, pipeline), [1, 1, 1, 1, 1, 2])
+
+
 class EarlyTests(EarlyCase):
     """With early answers."""
 

@@ -1,8 +1,8 @@
 """
 A node's cache of decoded values, so that ``HGET`` need not decode its hash each time.
 
-It holds small hashes, sets and sorted sets, and the parts (heads and pages) in which
-large ones are stored.
+It holds small hashes, sets and sorted sets, the parts (heads and pages) in which large
+ones are stored, and HyperLogLogs.
 
 Invariant: an entry is found by its stored bytes, and depends on nothing else.  Each
 command still asks its own state which bytes a key or page has.  So no write, expiry or
@@ -20,6 +20,7 @@ from msgspec import Struct
 
 from twisted_kvs.core.crdt.contents import Items, is_paged, unpack_content
 from twisted_kvs.core.crdt.heads import trees_of
+from twisted_kvs.core.crdt.hyperloglog import REGISTERS, HyperLogLog
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.memory_limits import PLENTY, MemoryLimits
@@ -33,6 +34,8 @@ _STORED_BYTES_MAX = 64 * 1024
 """A larger value is not cached: hashing it takes longer than decoding it."""
 _ENTRY_BYTES, _ITEM_BYTES = 400, 96
 """The most that CPython adds to an entry, and to the two byte strings of an item."""
+_COUNTS_BYTES = 1200
+"""The memory of the counts from which a HyperLogLog's estimate is computed."""
 
 
 class _Decoded(Struct, frozen=True, gc=False):
@@ -43,10 +46,12 @@ class _Decoded(Struct, frozen=True, gc=False):
 
 
 class OpenValues:
-    """Decodes collections for commands that only read them."""
+    """Decodes collections for commands that only read them, and keeps HyperLogLogs."""
 
     def __init__(self, memory: MemoryLimits = PLENTY) -> None:
-        self._cache = LruCache[bytes, _Decoded](memory.cache(BYTES_MAX), size=_size)
+        self._cache = LruCache[bytes, _Decoded | HyperLogLog](
+            memory.cache(BYTES_MAX), size=_size
+        )
 
     def items(self, value: bytes) -> Items:
         """Return the items of a stored collection or page; do not modify them."""
@@ -71,10 +76,26 @@ class OpenValues:
         ]
         return on_path[0] if len(on_path) == 1 else None
 
+    def hyperloglog(self, value: bytes) -> HyperLogLog | None:
+        """Return the HyperLogLog of a stored string, if it is cached."""
+        found = self._cache.get(value) if len(value) <= _STORED_BYTES_MAX else None
+        return found if isinstance(found, HyperLogLog) else None
+
+    def keep_hyperloglog(self, opened: HyperLogLog) -> None:
+        self._cache.put(opened.value, opened)
+
+    def replace_hyperloglog(self, old: HyperLogLog, new: HyperLogLog) -> None:
+        """
+        Let a changed HyperLogLog take the place of a cached one.  Those that are only
+        written stay out: each would take 16 KiB, however few elements it has.
+        """
+        if self._cache.pop(old.value):
+            self.keep_hyperloglog(new)
+
     def _lookup(self, value: bytes) -> _Decoded:
         if len(value) > _STORED_BYTES_MAX:
             return _decode(value)
-        if (decoded := self._cache.get(value)) is None:
+        if not isinstance(decoded := self._cache.get(value), _Decoded):
             self._cache.put(value, decoded := _decode(value))
         return decoded
 
@@ -90,6 +111,8 @@ def _decode(value: bytes) -> _Decoded:
     return _Decoded(head.items, trees[0] if is_one_tree else b"", paging.depth)
 
 
-def _size(value: bytes, decoded: _Decoded) -> int:
+def _size(value: bytes, decoded: _Decoded | HyperLogLog) -> int:
+    if isinstance(decoded, HyperLogLog):
+        return _ENTRY_BYTES + _COUNTS_BYTES + 2 * len(value) + REGISTERS
     items = decoded.items
     return _ENTRY_BYTES + 2 * len(value) + getsizeof(items) + _ITEM_BYTES * len(items)

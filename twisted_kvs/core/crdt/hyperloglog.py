@@ -14,13 +14,16 @@ Rule: R32, join.
 from __future__ import annotations
 
 import math
+import operator
 import re
 import string
 import struct
 from base64 import b64decode, b64encode
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache
 from typing import TypeAlias
+
+from msgspec import Struct
 
 from twisted_kvs.core.values import Binary, pack
 
@@ -37,6 +40,7 @@ SPARSE_MAX = 500
 _DENSE, _SPARSE = b"HYLL\0", b"HYLL\1"
 _UNCOUNTED = bytes(10) + b"\x80"
 """The rest of the header, which tells Redis that no estimate is cached there."""
+_DENSE_START = _STORED_PREFIX + _DENSE + _UNCOUNTED
 _HEADER_BYTES = 16
 _DENSE_BYTES = _HEADER_BYTES + REGISTERS * 6 // 8
 # The dense form has six bits for each register.  Read backwards, that is base64.
@@ -48,6 +52,7 @@ _FROM_DIGITS = bytes.maketrans(_DIGITS, bytes(range(64)))
 _CODES = re.compile(rb"[\x40-\x7f]?.", re.DOTALL)
 _RUNS = re.compile(rb"\0+|.", re.DOTALL)
 _SPARSE_RANKS = bytes(range(33))
+_WEIGHTS = [0.5**rank for rank in range(1, _RANK_BITS + 1)]
 _HIGH_BITS = int.from_bytes(b"\x80" * REGISTERS)
 _MURMUR_SEED, _MURMUR_FACTOR, _MASK = 0xADC83B19, 0xC6A4A7935BD1E995, 2**64 - 1
 
@@ -88,10 +93,15 @@ def to_value(registers: bytes) -> bytes:
     """Return the HyperLogLog with these registers as a stored binary value."""
     used = registers.translate(None, b"\0")
     if len(used) > SPARSE_MAX or used.translate(None, _SPARSE_RANKS):
-        form, body = _DENSE, b64decode(registers[::-1].translate(_TO_DIGITS))[::-1]
+        form, body = _DENSE, _to_dense(registers)
     else:
         form, body = _SPARSE, b"".join(map(_code_of, _RUNS.findall(registers)))
     return _STORED_PREFIX + form + _UNCOUNTED + body
+
+
+def _to_dense(registers: bytes) -> bytes:
+    """Return three bytes for every four registers."""
+    return b64decode(registers[::-1].translate(_TO_DIGITS))[::-1]
 
 
 def _code_of(run: bytes) -> bytes:
@@ -101,17 +111,60 @@ def _code_of(run: bytes) -> bytes:
     return more.to_bytes() if more < 64 else (0x4000 | more).to_bytes(2)
 
 
-def add(registers: bytes, elements: Iterable[bytes], each: _Each = iter) -> bytes:
+class HyperLogLog(Struct, gc=False):
     """
-    Return the registers of a HyperLogLog after it was given more elements.
+    A decoded HyperLogLog.  It is immutable, so commands share it through a cache.
 
-    :param each: iterates over the words of an element, and may pause between them.
+    >>> three = HyperLogLog(bytes(REGISTERS)).plus([b"a", b"b", b"c"])
+    >>> three.estimate(), three.plus([b"a"]) is three
+    (3, True)
     """
-    raised = bytearray(registers)
-    for element in elements:
-        rank_bits, index = divmod(_murmur(element, each) | 1 << 64, REGISTERS)
-        raised[index] = max(raised[index], (rank_bits & -rank_bits).bit_length())
-    return bytes(raised)
+
+    registers: bytes
+    value: bytes = b""
+    """The stored form; empty if it is not stored."""
+    _counts: list[int] | None = None
+    """How many registers have each rank.  To count them takes ten times as long as all
+    else in an estimate, so it is done once, and ``plus`` keeps the counts right."""
+
+    def plus(self, elements: Iterable[bytes], each: _Each = iter) -> HyperLogLog:
+        """
+        Return a HyperLogLog with more elements; this one if no register changes.
+
+        :param each: iterates over the words of an element, and may pause between them.
+        """
+        raised, changed = bytearray(self.registers), list[int]()
+        counts = self._counts and self._counts.copy()
+        for element in elements:
+            rank_bits, index = divmod(_murmur(element, each) | 1 << 64, REGISTERS)
+            if (rank := (rank_bits & -rank_bits).bit_length()) > raised[index]:
+                if counts:
+                    counts[raised[index]] -= 1
+                    counts[rank] += 1
+                raised[index] = rank
+                changed.append(index)
+        if not changed:
+            return self
+        registers = bytes(raised)
+        return HyperLogLog(registers, self._changed_value(registers, changed), counts)
+
+    def _changed_value(self, registers: bytes, changed: list[int]) -> bytes:
+        """Encode new registers; in a dense value, only the range that has changed."""
+        if not self.value.startswith(_DENSE_START):
+            return to_value(registers)
+        low, high = min(changed) // 4, max(changed) // 4 + 1
+        first, end = (len(_DENSE_START) + 3 * group for group in (low, high))
+        part = _to_dense(registers[4 * low : 4 * high])
+        return self.value[:first] + part + self.value[end:]
+
+    def estimate(self) -> int:
+        """Return about how many different elements it was given."""
+        if self._counts is None:
+            self._counts, uncounted = [0] * 64, REGISTERS
+            for rank in range(64):
+                self._counts[rank] = self.registers.count(rank) if uncounted else 0
+                uncounted -= self._counts[rank]
+        return _estimate(self._counts)
 
 
 def _murmur(element: bytes, each: _Each) -> int:
@@ -151,19 +204,16 @@ def join_strings(values: list[bytes]) -> bytes:
     return to_value(union(filter(None, decoded)))
 
 
-def estimate(registers: bytes) -> int:
-    """Return about how many different elements a HyperLogLog was given."""
-    counts, uncounted = [0] * 64, REGISTERS
-    for rank in range(64):
-        counts[rank] = registers.count(rank) if uncounted else 0
-        uncounted -= counts[rank]
+def _estimate(counts: Sequence[int]) -> int:
     if counts[0] == REGISTERS:
         return 0
-    # Both series are complete within the precision of a float after 60 terms.
+    # With these numbers of terms, both series are complete within the precision of a
+    # float.  All terms of the second one are 0 unless a register is saturated.
     empty, unsaturated = counts[0] / REGISTERS, 1 - counts[_RANK_BITS + 1] / REGISTERS
-    sigma = empty + sum([empty**2.0**k * 2.0 ** (k - 1) for k in range(1, 60)])
-    lost = sum([(1 - unsaturated**0.5**k) ** 2 * 0.5**k for k in range(1, 60)])
+    sigma = empty + sum([empty**2.0**k * 2.0 ** (k - 1) for k in range(1, 24)])
+    terms = range(1, 60 if unsaturated < 1 else 0)
+    lost = sum([(1 - unsaturated**0.5**k) ** 2 * 0.5**k for k in terms])
     total: float = REGISTERS * (sigma + (1 - unsaturated - lost) / 3 * 0.5**_RANK_BITS)
-    total += sum([counts[rank] * 0.5**rank for rank in range(1, _RANK_BITS + 1)])
+    total += sum(map(operator.mul, counts[1:], _WEIGHTS))
     # Only registers that a client has made up reach these bounds.
     return min(round(REGISTERS**2 / math.log(4) / max(total, 2.0**-64)), 2**63 - 1)
