@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Any
+
+from tests.requests.tracing import traced
 from twisted_kvs.core.settings import MIB
+from twisted_kvs.simulation.world.redis_client import encode_command
 
 from .redis_case import OneNodeCase
 
@@ -68,3 +72,61 @@ class PartsTests(OneNodeCase):
         for command in "APPEND a x", f"SETRANGE a {2**62} x", "SETBIT a 32 0":
             self.assert_refused(ask(*command.split()), "the limit is 4")
         self.assertEqual(ask("GET", "a"), b"full")
+
+
+class PipelineTests(OneNodeCase):
+    """The commands of one request change a string that is not encoded yet."""
+
+    def piped(self, *commands: str) -> list[Any]:
+        line = self.connect()
+        line.write(b"".join([encode_command(*one.split()) for one in commands]))
+        self.cluster.advance(0.5)
+        return line.received()
+
+    def test_a_pipeline_encodes_once(self) -> None:
+        self.assertEqual(self.ask("APPEND", "log", "a" * 400_000), 400_000)
+        commands = "APPEND log b", "SETBIT log 6 1", "GETRANGE log 0 1", "STRLEN log"
+        with traced() as calls:
+            replies = self.piped(*commands * 20)
+        self.assertEqual(replies[:4], [400_001, 0, b"ca", 400_001])
+        self.assertEqual(replies[-4:], [400_020, 1, b"ca", 400_020])
+        self.assertEqual(calls.count("to_stored"), 1)
+        self.assertEqual(self.ask("GET", "log"), b"c" + b"a" * 399_999 + b"b" * 20)
+
+    def test_other_commands_see_the_change(self) -> None:
+        steps = [
+            ("APPEND a 1", 1),
+            ("EXPIRE a 100", 1),
+            ("APPEND a 2", 2),
+            ("TTL a", 100),
+            ("INCR a", 13),
+            ("APPEND a 4", 3),
+            ("RENAME a b", "OK"),
+            ("APPEND a x", 1),
+            ("BITOP OR c a a", 1),
+            ("DEL a", 1),
+            ("SETRANGE a 1 y", 2),
+            ("GET a", b"\0y"),
+            ("GET b", b"134"),
+            ("GET c", b"x"),
+        ]
+        commands, replies = zip(*steps, strict=True)
+        self.assertEqual(self.piped(*commands), [*replies])
+        self.assertEqual(self.ask("DEL", "a", "b", "c"), 3)
+        self.assertEqual(self.piped("MULTI", *commands, "EXEC")[-1], [*replies])
+
+    def test_a_failed_script_leaves_no_trace(self) -> None:
+        calls = "redis.call('SETRANGE','a',0,'x')redis.call('SETRANGE','a',2^25,'x')"
+        replies = self.piped("APPEND a 12", f"EVAL {calls} 0", "APPEND a 3")
+        self.assert_refused(replies.pop(1), "the limit is")
+        self.assertEqual([*replies, self.ask("GET", "a")], [2, 3, b"123"])
+
+    def test_one_request_beside_an_uncommitted_value(self) -> None:
+        """The value of another client's write counts once for the request's work."""
+        self.simulation.injector.stall(0, 300)
+        self.connect().send("SETBIT", "a", 3_200_000, 1)
+        self.cluster.advance(0.01)
+        with traced() as calls:
+            replies = self.piped(*[f"SETBIT a {at} 1" for at in range(50)])
+        self.assertEqual(replies, [0] * 50)
+        self.assertEqual(calls.count("run_steps"), 1)

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from twisted_kvs.commands.args import SYNTAX, Args, integer
 from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.replies import RedisError, Reply
+from twisted_kvs.core.changed_string import ChangedString
 from twisted_kvs.core.values import check_size, to_stored
 
 from .substrings import StringParts, span
@@ -30,7 +31,9 @@ _FIELD_WORDS = {b"GET": 2, b"SET": 3, b"INCRBY": 3, b"OVERFLOW": 1}
 _FIELD_US = 2
 
 
-def _read(content: memoryview | bytearray, offset: int, width: int) -> int:
+def _read(
+    content: memoryview | bytearray | ChangedString, offset: int, width: int
+) -> int:
     """Return ``width`` bits from ``offset`` on as an unsigned integer."""
     first, end = offset // 8, (offset + width + 7) // 8
     number = int.from_bytes(bytes(content[first:end]).ljust(end - first, b"\0"))
@@ -132,7 +135,7 @@ def bitop(keyspace: Keyspace, args: Args) -> Reply:
     sources = sorted([StringParts(keyspace, key).content for key in keys], key=len)
     args.meter.charge_bytes(sum(map(len, sources)))
     length = len(sources[-1])
-    numbers = (int.from_bytes(source, "little") for source in sources)
+    numbers = (int.from_bytes(source[:], "little") for source in sources)
     if name == b"NOT":
         result = next(numbers) ^ (1 << 8 * length) - 1
     else:

@@ -10,11 +10,13 @@ from twisted_kvs.commands.args import Args
 from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.node_state.step_context import KeyValue
 from twisted_kvs.commands.replies import RedisError, Reply
-from twisted_kvs.core.values import check_size, content_view, is_binary, to_stored
+from twisted_kvs.core.changed_string import (
+    CONVERTED_PER_US,
+    COPIED_PER_US,
+    ChangedString,
+)
+from twisted_kvs.core.values import VALUE_BYTES_MAX, check_size, content_view, is_binary
 
-_COPIED_PER_US, _CONVERTED_PER_US = 16_384, 2048
-"""How many bytes of a string are copied in a microsecond, and how many are converted
-from or to JSON text."""
 _EMPTY = KeyValue(b'""')
 
 
@@ -23,13 +25,17 @@ class StringParts:
 
     def __init__(self, keyspace: Keyspace, key: str) -> None:
         """:raises RedisError: if the key has a value of another type."""
-        stored = keyspace.get(key)
+        stored = keyspace.changed_string(key) or keyspace.get(key)
         self._keyspace, self._key, self._stored = keyspace, key, stored or _EMPTY
         self.exists = stored is not None
-        if not is_binary(self._stored.value):
-            keyspace.meter.charge(len(self._stored.value) // _CONVERTED_PER_US)
-        self.content = content_view(self._stored.value)
+        self.content: memoryview | ChangedString
         """The bytes of the string; empty if the key has no value."""
+        if isinstance(self._stored, ChangedString):
+            self.content = self._stored
+            return
+        if not is_binary(self._stored.value):
+            keyspace.meter.charge(len(self._stored.value) // CONVERTED_PER_US)
+        self.content = content_view(self._stored.value)
 
     def write(self, offset: int, part: bytes | bytearray, bytes_max: int) -> int:
         """
@@ -39,18 +45,18 @@ class StringParts:
 
         :raises TooLarge: if the string would grow beyond ``bytes_max``.
         """
-        old, (value, expires), end = self.content, self._stored, offset + len(part)
-        check_size(end, max(bytes_max, len(old)))
-        length = max(end, len(old))
-        self._keyspace.meter.charge(length // _COPIED_PER_US)
-        self._keyspace.meter.charge_bytes(length - len(old))
-        parts = old[:offset], bytes(max(offset - len(old), 0)), part, old[end:]
-        if is_binary(value):
-            value = b"".join([value[: len(value) - len(old)], *parts])
-        else:
-            value = to_stored(b"".join(parts), length)
-        self._keyspace.put(self._key, value, expires)
-        return length
+        old, end, meter = self.content, offset + len(part), self._keyspace.meter
+        check_size(end, max(min(bytes_max, VALUE_BYTES_MAX), length := len(old)))
+        meter.charge(len(part) // COPIED_PER_US)
+        meter.charge_bytes(max(end - length, 0))
+        if isinstance(old, memoryview):
+            value = self._stored.value
+            prefix = value[: len(value) - length] if is_binary(value) else b""
+            old = ChangedString.of(prefix, old, self._stored.expires)
+            meter.charge(old.encoding_us)  # The request encodes it when it ends.
+        new = old.with_part(offset, part)
+        self._keyspace.put_changed(self._key, new, exists=self.exists)
+        return max(end, length)
 
 
 def span(first: int, last: int, length: int) -> range:
