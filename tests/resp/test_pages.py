@@ -7,6 +7,7 @@ from collections import Counter
 from typing import Any
 
 from tests.memory_limits import patch_limits
+from tests.requests.tracing import traced
 from tests.resp.pages_case import (
     SCRIPT,
     TINY,
@@ -332,6 +333,40 @@ class SummaryTests(PagesCase):
         self.cluster.advance(2)
         for node in self.nodes():
             self.assertEqual(node.replica.antichains.summaries.size_bytes, 0)
+
+    def rewrite(self, names: range) -> int:
+        """Change members for three seconds; return how many leaves are read for it."""
+        with traced() as calls:
+            for score in range(15):
+                self.ask("ZADD", "k", *[word for n in names for word in (score, n)])
+                self.cluster.advance(0.2)
+        return calls.count("Summary._replace")
+
+    def test_a_load_is_summarized_once(self) -> None:
+        """The summary waits while writers would undo it, and is complete soon after."""
+        self.begin(PageSize(items=8, summarized=2))
+        self.assertEqual(self.rewrite(range(300)), 0)
+        self.cluster.advance(2)
+        summary: Any = self.node(0).replica.antichains.summaries.find("k")
+        self.assertEqual((summary.count, list(summary.dirty)), (300, []))
+        self.assertEqual(self.rewrite(range(400)), 0)
+        self.cluster.advance(2)
+        self.assertEqual((summary.count, list(summary.dirty)), (400, []))
+
+    def test_a_summary_in_use_is_kept_up_to_date(self) -> None:
+        self.begin(PageSize(items=8, summarized=2))
+        self.fill()
+        self.assertEqual(self.ask("ZRANK", "k", 0), 299)
+        self.assertGreater(self.rewrite(range(300)), 300)
+
+    def test_a_busy_member_postpones_no_summary(self) -> None:
+        self.begin(PageSize(items=8, summarized=2))
+        self.fill()
+        for score in range(300):
+            self.ask("ZADD", "k", score, "busy")
+            self.cluster.advance(0.01)
+        summary: Any = self.node(0).replica.antichains.summaries.find("k")
+        self.assertEqual(summary.count, 301)
 
     def test_memory(self) -> None:
         """Above the limit, the summaries that were used least recently go."""

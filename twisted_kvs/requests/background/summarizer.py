@@ -9,12 +9,19 @@ A summary that a command waits for is built first.  All other summaries are buil
 of need, and kept up to date, at the primary and at the replica that would take over
 from it.  The summarizer also passes the streams that it finds to ``ConsumerLag``.
 
+Take a client that loads a set with ``SADD`` of 500 members each.  Names are hashed, so
+each command rewrites most pages, and undoes the work on the summary.  So the work ahead
+is postponed while writers rewrite half of a collection in each beat, unless commands
+use its summary.  What is left to do afterwards takes about as long as those writes.
+``test_a_load_is_summarized_once`` in ``tests/resp/test_pages.py`` plays the case.
+
 Rules: R47, pages; R52, long steps.
 """
 
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -25,7 +32,7 @@ from twisted_kvs.core.crdt.contents import ValueKind, is_paged
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.keys.rows import ROWS, head_of, rows_of
-from twisted_kvs.core.pages.summaries import Summary
+from twisted_kvs.core.pages.summaries import LARGE_KEPT_US, Summary
 from twisted_kvs.core.pages.tree import PageTree
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
@@ -71,6 +78,11 @@ class Summarizer:
         self._page_size = self._runtime.settings.page_size
         self._memory = self._runtime.settings.memory
         self._changed: dict[str, None] = {}
+        self._postponed: dict[str, None] = {}
+        self._written = defaultdict[str, set[str]](set)
+        """By key, the rows that were written since the last beat."""
+        self._written_before: dict[str, int] = {}
+        """By key, how many rows were written in the beat before."""
         self._search_cursor: str | None = ROWS
         """The row at which the search for collections goes on; None: it has ended."""
         self._timer = Timer(self._runtime.clock)
@@ -80,6 +92,8 @@ class Summarizer:
         """Note the collections that a durable commit has changed or removed."""
         if commit.validate is not None or len(self._changed) > _CHANGED_KEYS_MAX:
             self._changed, self._search_cursor = {}, ROWS
+        for row in [one.key for one in commit.insert if one.key[0] == ROWS]:
+            self._written[head_of(row)].add(row)
         for versions in commit.removed, commit.insert:
             for version in versions:
                 if not version.value or not version.value.startswith(CRDT):
@@ -90,6 +104,10 @@ class Summarizer:
                     self._consumer_lag.track(version)
 
     def beat(self) -> None:
+        self._written_before = {key: len(rows) for key, rows in self._written.items()}
+        self._written.clear()
+        self._changed |= self._postponed
+        self._postponed = {}
         if self._changed or self._search_cursor:
             self._schedule(_AHEAD_PAUSE_S)
 
@@ -181,7 +199,9 @@ class Summarizer:
                 summaries.size_bytes < self._memory.summaries_bytes
                 or summaries.find(key)
             )
-            if is_wanted or (is_large and has_room):
+            if not is_wanted and is_large and self._is_being_rewritten(pages):
+                self._postpone(key)
+            elif is_wanted or (is_large and has_room):
                 ranked = not is_wanted and pages.head.kind is ValueKind.ZSET
                 summary = summaries.of(pages, ranked=ranked)
                 summary.follow(pages, commit())
@@ -189,6 +209,23 @@ class Summarizer:
                     return self._outrun_writers(pages, summary, leaves)
                 return summaries.refresh(pages, summary, leaves)
         return True
+
+    def _is_being_rewritten(self, pages: PageTree) -> bool:
+        """Whether writers would undo the work on a summary that no command uses."""
+        key, paging, size = pages.key, pages.paging, self._page_size
+        summary = self._summaries.find(key)
+        if summary and self._runtime.wall_us() - summary.used_us < LARGE_KEPT_US:
+            return False
+        # Pages are about half full, so this is half of their number.
+        half = max(paging.count // size.items, paging.size // size.size)
+        written = len(self._written.get(key, ())), self._written_before.get(key, 0)
+        return max(written) >= half
+
+    def _postpone(self, key: str) -> None:
+        self._postponed[key] = None
+        if summary := self._summaries.find(key):
+            # One walk through all pages is quicker than a search for most of them.
+            summary.dirty.add("")
 
     def _outrun_writers(self, pages: PageTree, summary: Summary, leaves: int) -> bool:
         """
