@@ -66,6 +66,7 @@ from twisted_kvs.core.pages.paths import (
 )
 from twisted_kvs.core.pages.summaries import Summaries, Summary
 from twisted_kvs.core.pages.tree import NotReady, PageTree
+from twisted_kvs.core.replica.crdt_editor import may_need_tidying
 from twisted_kvs.core.values import EMPTIED
 
 READ_US, WRITE_US, _NAME_US = 30, 40, 3
@@ -435,8 +436,7 @@ class PagedDraft(PagedItems):
         Pages higher up on that path are split first.  A changed page claims to have
         seen all earlier writes of this writer, so it must contain them.
         """
-        on_path = (full[:depth] for depth in range(self.paging.depth + 1))
-        path = next(filter(self.at, on_path), "")
+        path = self.top_page(full[: self.paging.depth]) or ""
         if path in self._writable:
             return path
         while not self.is_leaf(path):
@@ -446,7 +446,8 @@ class PagedDraft(PagedItems):
         pages, editor = self.at(path), self._context.writes.editor
         page, row = self.join(pages), self._prefixes[0] + path
         is_stored = len(self.trees) == 1 and path not in self._changed
-        if editor and is_stored and row not in self._earlier:
+        is_stored = is_stored and row not in self._earlier
+        if editor and is_stored and may_need_tidying(page, self.head):
             editor.tidy(page, self._siblings(row), self._siblings(self.key))
         self._set_pages(path, [page])
         self._writable.add(path)
@@ -491,7 +492,8 @@ class PagedDraft(PagedItems):
         paging.is_rough |= paging.is_partial
         if paging.has_ttls:
             self._find_last_expiry()
-        for path in self._meter.each(sorted(self._changed)):
+        # The writable pages were checked after each change.
+        for path in self._meter.each(sorted(self._changed - self._writable)):
             self._split_if_full(path)
         for path in self._meter.each(sorted(self._changed), WRITE_US):
             pages = self.at(path)

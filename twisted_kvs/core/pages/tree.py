@@ -49,9 +49,9 @@ from twisted_kvs.core.versions import Antichain
 
 from .paths import DIGITS, following, pages_of, path_of, quarters
 
-_LISTED_FIRST, _LISTED_MAX = 1, 256
+_LISTED_FIRST, _LISTED_MAX = 2, 256
 """How many keys the first query of a listing asks for, and the limit for later queries.
-Most listings only ask whether there is any key."""
+Most listings only ask whether there is a page at a path, and one below it."""
 
 
 class NotReady(Overloaded):
@@ -82,7 +82,7 @@ class RowIndex(NamedTuple):
                 if not key.startswith(prefix):
                     return
                 yield key
-            first, count = keys[-1] + "\0", min(16 * count, _LISTED_MAX)
+            first, count = keys[-1] + "\0", min(8 * count, _LISTED_MAX)
 
 
 class _Paths(dict[bytes, str]):
@@ -135,7 +135,9 @@ class PageTree:
         """Return the siblings of a page, from all trees."""
         pages = self._pages.get(path)
         if pages is None:
-            values = [v for one in self._prefixes for v in self._values(one + path)]
+            values: list[bytes] = []
+            for prefix in self._prefixes:
+                values += self._values(prefix + path)
             if DAMAGED in values:
                 raise ValueDamaged("a value is damaged on the disk of this node")
             # The join of three TTLs of a field depends on their order, and nodes
@@ -144,9 +146,20 @@ class PageTree:
             pages = self._pages[path] = [State.of(value[1:]) for value in values]
         return pages
 
+    def top_page(self, path: str) -> str | None:
+        """Return the shortest prefix of a path that has a page; None if none has."""
+        known = self._pages.get
+        for depth in range(len(path) + 1):
+            # Most paths above a page are known to have none.
+            if known(prefix := path[:depth], True) and self.at(prefix):
+                return prefix
+        return None
+
     def over(self, path: str) -> list[State]:
         """Return the parts of the root and of shallower pages that belong to a path."""
         pages = self._root
+        if not (pages or (path and self.top_page(path[:-1]) is not None)):
+            return []
         for depth, digit in enumerate(path):
             if pages := self.at(path[:depth]) + pages:
                 pages = [quarters(page, depth, self._path)[digit] for page in pages]
@@ -160,8 +173,9 @@ class PageTree:
         full, depth = self._path(name), self.paging.depth
         # Also look deeper: a head that returns after a forgotten eviction has
         # missed some splits.
-        depths = chain(range(depth, -1, -1), range(depth + 1, len(full) + 1))
-        path = next(filter(self.at, (full[:n] for n in depths)), "")
+        for length in chain(range(depth, -1, -1), range(depth + 1, len(full) + 1), [0]):
+            if self.at(path := full[:length]):
+                break
         if path not in self._joined:
             self._joined[path] = self.join(self.at(path) + self.over(path))
         return self._joined[path]
