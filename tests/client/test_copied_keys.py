@@ -22,8 +22,9 @@ class FollowTests(SynchronousTestCase):
         world.start(1)
         [process] = world.cluster.processes
         ask = SimulatedRedisClient(world.cluster, process.ports.redis).ask
-        for command in ("MSET", "a", 1, "b", 1), ("SELECT", 2), ("SET", b"\xff", 1):
-            ask(*command)
+        ask("MSET", "a", 1, "b", 1)
+        ask("SELECT", 2)
+        ask("SET", b"\xff", 1)
         with MemoryClient(world, world.names) as kvs:
             pieces = backup.follow(kvs)
             self.assertIn(b'"live":true', next(pieces))

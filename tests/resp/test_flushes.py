@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from tests.memory_limits import patch_limits
 from tests.selection import slow
 from twisted_kvs.commands import meter
@@ -78,7 +80,7 @@ class ScriptTests(RedisCase):
                 self.assertEqual(found, self.line.ask("KEYS", pattern), pattern)
 
 
-def fill(ask, count: int, prefix: str = "k") -> None:
+def fill(ask: Callable[..., object], count: int, prefix: str = "k") -> None:
     """Write some strings of 100 bytes."""
     for start in range(0, count, 250):
         keys = range(start, min(start + 250, count))
@@ -184,7 +186,7 @@ class LimitTests(RedisCase):
         self.start(1, k=1)
         reader, ask = self.connect(), self.connect().ask
         fill(reader.ask, 500)
-        restarts = []
+        restarts = list[None]()
         restart = StepSnapshot.restart
         self.patch(StepSnapshot, "restart", lambda one: restarts.append(restart(one)))
         self.patch(Slices, "pause", lambda step, us: step.end_slice(0.001))
@@ -213,7 +215,7 @@ class MajorityTests(RedisCase):
 
     def cut_off(self, **tuned: object) -> None:
         """Start three nodes, and cut the last one off."""
-        self.start(3, **tuned)
+        self.start(3, 3, **tuned)
         self.cluster.advance(2)
         self.majority, self.minority = self.connect(0).ask, self.connect(2).ask
         fill(self.majority, 300)

@@ -16,8 +16,9 @@ from itertools import takewhile
 from twisted_kvs.core.causality import Dot, VersionVector, covers, join, leq
 from twisted_kvs.core.gc.clears import Clear, KeyRange, prefix_of
 from twisted_kvs.core.keys.rows import CLEARS, is_clear
-from twisted_kvs.core.replica.reader import VersionReader
 from twisted_kvs.core.versions import Load, Outlines
+
+from .reader import VersionReader
 
 
 @dataclass(slots=True)
