@@ -7,7 +7,7 @@ import tracemalloc
 
 from tests.memory_limits import patch_limits
 from tests.resp.order_case import FailoverCase
-from tests.resp.queues import internal_keys, jobs
+from tests.resp.queues import internal_keys, jobs, note_keys
 from tests.resp.redis_case import OneNodeCase
 from tests.selection import slow
 from twisted_kvs.commands import meter
@@ -85,6 +85,26 @@ class OneNodeTests(OneNodeCase):
             sizes.add(len(version.value or b""))
         self.assertEqual(self.ask("LLEN", "k"), 3000)
         self.assertEqual(len(sizes), 1)
+
+    def test_an_index_reads_few_rows(self) -> None:
+        """LINDEX needs no search in a list that has grown at both ends."""
+        left, right = jobs("l", 1000, 100), jobs("r", 1000, 100)
+        self.ask("RPUSH", "k", *right)
+        self.ask("LPUSH", "k", *left[::-1])
+        rows = note_keys(self, "raw_values")
+        for index in range(0, 2000, 97):
+            rows.clear()
+            self.assertEqual(self.ask("LINDEX", "k", index), (left + right)[index])
+            self.assertLessEqual(len(rows), 5)
+
+    def test_a_capped_list_reads_few_rows(self) -> None:
+        """LTRIM near the end needs no search, even if the lanes interleave."""
+        pushed = [job * (1 + 20 * (n % 2)) for n, job in enumerate(jobs("j", 1000, 8))]
+        self.ask("RPUSH", "k", *pushed)
+        rows = note_keys(self, "raw_values")
+        self.ask("LTRIM", "k", 0, 998)
+        self.assertLessEqual(len(rows), 6)
+        self.assertEqual(self.ask("LRANGE", "k", 0, -1), pushed[:999])
 
     def test_an_expired_list_frees_its_rows(self) -> None:
         """A push after the expiry begins a new list."""
