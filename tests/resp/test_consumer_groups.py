@@ -2,7 +2,7 @@
 
 from typing import Any, cast
 
-from tests.resp.queues import ask, read
+from tests.resp.queues import ask, note_keys, read
 from tests.resp.redis_case import OneNodeCase, RedisCase
 from tests.resp.sites_case import LOCAL_S, SitesCase
 from tests.selection import slow
@@ -57,6 +57,36 @@ class OneNodeTests(OneNodeCase):
         self.assertEqual(self.ask("XGROUP", "DELCONSUMER", "s", "g", "ada"), 100)
         self.assertEqual(self.ask("RENAME", "s", "t"), "OK")
         self.assertEqual(pending(self.line, "t"), ids[201::2])
+
+    def test_the_last_pending_entry(self) -> None:
+        """XPENDING finds it in the head or in a row, wherever the cursor is."""
+        self.patch(consumer_group, "HEAD_ITEMS_MAX", 8)
+        self.ask(*CREATE)
+        ids = [b"%d-%d" % (ms, n) for ms in (1, 2, 9000, 2**64 - 1) for n in range(6)]
+        ids.append(b"%d-%d" % (2**64 - 1, 2**64 - 1))
+        for one in ids:
+            self.ask("XADD", "s", one, "job", "a")
+        read(self.line)
+        while ids:
+            for cursor in "$", "0", ids[len(ids) // 2]:
+                self.ask("XGROUP", "SETID", "s", "g", cursor)
+                summary = ask(self.line, "XPENDING", "s", "g")
+                self.assertEqual(summary[:3], [len(ids), ids[0], ids[-1]])
+            self.ask("XACK", "s", "g", ids.pop())
+
+    def test_a_summary_reads_few_rows(self) -> None:
+        """The work of XPENDING does not grow with the pending entries."""
+        self.patch(consumer_group, "COUNTED_MAX", 20)
+        self.ask(*CREATE)
+        for number in range(1, 301):
+            self.line.write(b"XADD s %d-0 job a\r\n" % number)
+        self.cluster.advance(3)
+        self.line.received()
+        read(self.line)
+        seeks = note_keys(self, "key_suffixes")
+        summary = self.ask("XPENDING", "s", "g")
+        self.assertEqual(summary, [300, b"1-0", b"300-0", [[b"ada", b"300"]]])
+        self.assertLess(len(seeks), 10)
 
     def test_rows_are_swept(self) -> None:
         """A group that is made again has nothing of its predecessor."""

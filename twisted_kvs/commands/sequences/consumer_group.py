@@ -312,15 +312,22 @@ class ConsumerGroup:
 
     def last_pending(self) -> int:
         """Return the greatest id of a pending entry; there must be one."""
-        if self._has_few_rows:
-            return max([entry_id for entry_id, _ in self.pending()])
-        low, high = 0, ID_MAX
-        # Bisect, because rows can be listed only in ascending order.
-        while low < high:
-            middle = (low + high + 1) // 2
-            found = next(self.pending(middle), None)
-            low, high = (found[0], high) if found else (low, middle - 1)
+        in_head = [name[-ID_BYTES:] for name in self._item_names(PENDING)]
+        low, high = id_at(max(in_head, default=b"")), ID_MAX
+        delivered = id_at(self.cursor.last)
+        # Bisect, because rows can be listed only in ascending order.  Ids have 128
+        # bits, so stop once no row follows, and try the last delivered id first.
+        while low < high and (following := self._next_in_rows(low + 1)):
+            low = following
+            middle = delivered if low < delivered <= high else (low + high + 1) // 2
+            found = self._next_in_rows(middle)
+            low, high = (found, high) if found else (low, middle - 1)
         return low
+
+    def _next_in_rows(self, first: int) -> int | None:
+        """Return the lowest id, from ``first`` on, of a pending entry in a row."""
+        names = self._pending.names(first.to_bytes(ID_BYTES))
+        return next(map(id_at, filter(self._pending.get, names)), None)
 
     def put_pending(self, entry_id: int, pending: Pending) -> None:
         """Make an entry pending, or change it; its consumer must exist."""
