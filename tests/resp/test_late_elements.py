@@ -112,6 +112,27 @@ class TrimTests(LateCase):
         self.trim(self.lines[2], 3)
         self.assertEqual(self.read(self.lines[2]), "ABcC")
 
+    def trim_in_pipeline(self, line: SimulatedRedisClient) -> None:
+        push = b"RPUSH log x\r\n"
+        line.write(2 * push + b"LTRIM jobs 3 -1\r\n" + push)
+        self.cluster.advance(3)
+        self.assertEqual(line.received(), [1, 2, "OK", 3])
+
+    def test_a_pipeline_at_another_node(self) -> None:
+        """A trim among other writes uses the primary's record, and ends it."""
+        self.read(self.lines[0])
+        self.heal()
+        self.trim_in_pipeline(self.lines[2])
+        self.trim(self.lines[2], 1)
+        self.assertEqual(self.read(self.lines[2]), "BcC")
+
+    def test_a_pipeline_at_a_new_primary(self) -> None:
+        """A trim among other writes uses the record of the client's node."""
+        self.read(self.lines[2])
+        self.heal()
+        self.trim_in_pipeline(self.lines[2])
+        self.assertEqual(self.read(self.lines[2]), "abBcC")
+
     def test_readonly_and_scripts(self) -> None:
         """The read may run at a replica, and the trim in a script that peeks first."""
         line = self.lines[2]
