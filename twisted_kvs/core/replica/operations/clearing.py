@@ -40,8 +40,12 @@ def erase(replica: Replica, count: int) -> bool:
         if scan.first is None:
             continue
         found, scan.first = _slice(replica, clear, scan.first, count)
+        is_durable = clear in state.durable
         for key, stored in found:
-            if all(map(clear.removes, stored)):
+            # The listing lacks the values, which cannot be loaded after the commit.  So
+            # use it only for a version whose value no read or hook will ask for.
+            is_plain = len(stored) == 1 and not merges(stored[0].value)
+            if is_plain and is_durable and clear.removes(stored[0]):
                 replica.erase(key, stored)
             elif any(map(clear.removes, stored)):
                 replica.erase(key)
