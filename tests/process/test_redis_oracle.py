@@ -12,13 +12,14 @@ import os
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing
-from itertools import product
+from itertools import pairwise, product
 from pathlib import Path
 from random import Random
 from typing import Any
 
 from tests.resp.libraries import COUNTING
 from twisted_kvs.resp.commands import introspection
+from twisted_kvs.simulation.world.redis_client import encode_command
 
 from .asking import early_count
 from .harness import TWISTD, free_names
@@ -26,6 +27,7 @@ from .oracle_case import (
     Line,
     OracleCase,
 )
+from .piped_transactions import exchange, pipeline_of
 from .redis_commands import Commands, Words
 from .redis_servers import SEED, Address
 
@@ -61,13 +63,21 @@ def history(rng: Random) -> Iterator[tuple[int, list[Words]]]:
     def draw(most: int) -> list[Words]:
         return [one for _ in range(rng.randint(0, most)) for one in commands.draw()]
 
+    def transaction() -> list[Words]:
+        return [[b"MULTI"], *draw(3), [b"EXEC" if rng.random() < 0.9 else b"DISCARD"]]
+
     yield 0, [[b"FLUSHALL"], [b"FUNCTION", b"FLUSH"]]
     for client in (0, 1):
         yield client, [commands.fill("HELLO protocol")]
     for _ in range(STEPS):
         client, chance = rng.randrange(2), rng.random()
-        if chance < 0.7:
+        if chance < 0.62:
             yield client, commands.draw()
+        elif chance < 0.7:
+            for _ in range(rng.randrange(2)):
+                yield client, [commands.fill("WATCH key")]
+                yield 1 - client, [commands.fill("SET key value")]
+            yield client, [one for _ in range(6) for one in (*transaction(), *draw(1))]
         elif chance < 0.83:
             yield client, draw(16)
         elif chance < 0.85:
@@ -211,6 +221,20 @@ class OracleTests(OracleCase):
             ]
         for words in [text.encode().split() for text in texts]:
             self.assertEqual(node.ask([words]), redis.ask([words]), words[:12])
+
+    def test_piped_transactions(self) -> None:
+        """Pipelines of transactions get the same bytes, however they are cut."""
+        *names, spare = free_names(5)
+        redis, nodes = self.start_redis(spare), self.start_nodes(names)
+        for seed in range(SEED, SEED + HISTORIES // 2):
+            rng = Random(seed)
+            sent = b"".join([encode_command(*words) for words in pipeline_of(rng)])
+            cuts = sorted(rng.sample(range(len(sent)), rng.choice([0, 2, 30])))
+            pieces = [sent[a:b] for a, b in pairwise([0, *cuts, len(sent)])]
+            found, expected = (exchange(at, pieces) for at in (nodes[seed % 4], redis))
+            self.assertEqual(
+                found.split(b"\n"), expected.split(b"\n"), f"KVS_ORACLE_SEED={seed}"
+            )
 
     def test_variables_of_libraries(self) -> None:
         """Functions find the variables as the last call has left them."""

@@ -94,6 +94,23 @@ class RestTests(FailoverCase):
             for reply in a, b:
                 self.assert_refused(reply, "UNKNOWN")
 
+    def test_transactions(self) -> None:
+        """Each transaction of a pipeline counts once; one that may run twice runs."""
+        commands = "INCR a", "SET k 1", "INCR b", "SADD s x"
+        for work_us in steps.REQUEST_US, -1:
+            self.begin()
+            [line] = self.lose_answer(
+                [word for one in commands for word in ("MULTI", one, "DEL d", "EXEC")]
+            )
+            limit = self.patch(steps, "REQUEST_US", work_us)
+            self.cluster.advance(7)
+            limit.restore()
+            a, written, b, added = line.received()[3::4]
+            self.assertEqual(self.after_heal("MGET a b k"), [[b"1"] * 3])
+            self.assertEqual((written, added), (["OK", 0], [1, 0]))
+            for reply in a, b:
+                self.assert_refused(reply, "UNKNOWN")
+
     def test_a_missing_summary(self) -> None:
         """The next primary must first count a large hash."""
         self.begin(page_size=PageSize(items=2, summarized=2))

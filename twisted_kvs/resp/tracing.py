@@ -12,12 +12,13 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol, TypeAlias
 
-from twisted_kvs.commands.command import Command, RedisCall
+from twisted_kvs.commands.command import Command
 from twisted_kvs.commands.replies import Reply, Status
 from twisted_kvs.core.errors import Unauthorized
 from twisted_kvs.metrics import Kind
 
 from .reader import CommandReader, split_commands
+from .transaction import Transaction
 
 SLOW_ENTRIES_MAX, MONITORS_MAX = 1024, 16
 _SLOWLOG_LIMITS, _MONITOR_LIMITS = (32, 128), (128, 1024)
@@ -33,7 +34,7 @@ _ESCAPES = {code: f"\\x{code:02x}" for code in range(256) if not 32 <= code < 12
 Commands: TypeAlias = bytes | list[list[bytes]]
 """Commands that run together: the fast path's raw bytes, or one list of words per
 command."""
-StartedCommands: TypeAlias = tuple[float, Commands, Sequence[RedisCall] | None]
+StartedCommands: TypeAlias = tuple[float, Commands, Transaction | None]
 """When some commands began, the commands, and the client's transaction at that time."""
 NOT_STARTED: StartedCommands = 0.0, b"", None
 
@@ -146,8 +147,8 @@ class Tracer:
                 if len(commands) < _UNPARSED_BYTES_MAX
                 else _first_command(commands)
             )
-        elif transaction and commands[0][0].upper() == b"EXEC":
-            call, count = transaction[0], len(transaction)
+        elif transaction and transaction.calls and commands[0][0].upper() == b"EXEC":
+            call, count = transaction.calls[0], len(transaction.calls) + count - 1
             first = [call.command.name.upper().encode(), *call.words]
             shown = [b"EXEC", *_shorten(first, *_SLOWLOG_LIMITS)]
         else:

@@ -27,7 +27,13 @@ from msgspec.structs import replace
 from twisted.internet.task import deferLater
 
 from twisted_kvs.commands.replies import Reply, SentBack
-from twisted_kvs.core.errors import MAYBE_EXECUTED, Overloaded, Unanswered, WritesLost
+from twisted_kvs.core.errors import (
+    MAYBE_EXECUTED,
+    KVSError,
+    Overloaded,
+    Unanswered,
+    WritesLost,
+)
 from twisted_kvs.core.messages.options import WHOLE_CLUSTER
 from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.requests.budget import Budget
@@ -62,13 +68,16 @@ async def until_run(
     """
     Send steps again until the first has run; return the outcomes of the last request.
 
+    If a request has only the first steps, its error is their outcome.  The other steps
+    have not run, and must not fail with them.
+
     :param outcomes: those of the request before.
     :raises KVSError: if a request fails, or the step is never ready.
     """
     settings, waits = runtime.settings, budget.waits
     may_pop_again = waits and not may_have_run
     began = sent_at = runtime.now()
-    waited_before_s, has_left_site = 0.0, False
+    waited_before_s, has_left_site, step_count = 0.0, False, len(batch.plans)
     while True:
         first = outcomes[0]
         why = SentBack(first) if isinstance(first, int) else None
@@ -100,7 +109,12 @@ async def until_run(
             batch, has_left_site = _equal_pops(batch), True
             routing = Routing(needs=StepKind.DECISION, ordered=True)
         sent_at, waited_before_s = runtime.now(), budget.waited_s
-        outcomes = await send(batch, routing, budget)
+        try:
+            outcomes = await send(batch, routing, budget)
+        except KVSError as error:
+            if may_have_run or len(batch.plans) == step_count:
+                raise
+            return [error.with_traceback(None)] * len(batch.plans)
 
 
 async def _pause(

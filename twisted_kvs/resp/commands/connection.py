@@ -302,11 +302,11 @@ def _line(client: RedisClient) -> bytes:
         "sub": len(client.channels) - client.shard_channels,
         "psub": len(client.patterns),
         "ssub": client.shard_channels,
-        "multi": -1 if client.queue is None else len(client.queue),
+        "multi": len(client.transaction.calls) if client.transaction else -1,
         "watch": len(client.watched),
         # Clients expect every field of Redis 7.0.  Buffers are not measured.
         **dict.fromkeys(("qbuf", "qbuf-free", "argv-mem"), 0),
-        "multi-mem": client.queued_bytes,
+        "multi-mem": client.transaction.size_bytes if client.transaction else 0,
         **dict.fromkeys(("rbs", "rbp", "obl", "oll", "omem"), 0),
         "tot-mem": client.held_bytes,
         "events": "r",
