@@ -136,6 +136,12 @@ class OneNodeTests(PipingCase, OneNodeCase):
         )
         self.assertEqual(self.node(0).committer.commits - before, 2)
 
+    def test_a_large_transaction_keeps_its_place(self) -> None:
+        for many in "DEL b;" * 40, "DEL" + " b" * 2500, f"SET b {'x' * 300_000}":
+            replies = self.pipe(self.line, f"[INCR a] [INCR a; {many}] [GETDEL a]")
+            firsts = [one[0] for one in replies if isinstance(one, list)]
+            self.assertEqual(firsts, [1, 2, b"2"])
+
     def test_tracking(self) -> None:
         """The keys that a later transaction reads are tracked; CACHING holds once."""
         for options, before, dropped in (
