@@ -195,7 +195,7 @@ class ClusterTests(PipingCase):
     """Pipelines at the primary, at another replica, and at a proxy."""
 
     def begin(self, **tuned: object) -> list[SimulatedRedisClient]:
-        self.start(4, compact_interval_s=3600, **tuned)
+        self.start(4, 3, compact_interval_s=3600, **tuned)
         self.cluster.advance(1)
         lines = [self.connect(at) for at in (0, 1, 3)]
         for line in lines:

@@ -13,7 +13,7 @@ from tests.selection import slow
 from twisted_kvs.commands import steps
 from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.keyspace.receipts import MustLeaveSite
-from twisted_kvs.commands.meter import RunLong
+from twisted_kvs.commands.meter import REQUEST_US, RunLong
 from twisted_kvs.core.errors import CapReached, Overloaded
 from twisted_kvs.core.messages.requests import Step
 from twisted_kvs.core.pages.tree import NotReady
@@ -97,7 +97,7 @@ class RestTests(FailoverCase):
     def test_transactions(self) -> None:
         """Each transaction of a pipeline counts once; one that may run twice runs."""
         commands = "INCR a", "SET k 1", "INCR b", "SADD s x"
-        for work_us in steps.REQUEST_US, -1:
+        for work_us in REQUEST_US, -1:
             self.begin()
             [line] = self.lose_answer(
                 [word for one in commands for word in ("MULTI", one, "DEL d", "EXEC")]
