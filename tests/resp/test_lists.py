@@ -106,6 +106,17 @@ class OneNodeTests(OneNodeCase):
         self.assertLessEqual(len(rows), 6)
         self.assertEqual(self.ask("LRANGE", "k", 0, -1), pushed[:999])
 
+    def test_a_capped_list_in_a_pipeline(self) -> None:
+        """The pushes and trims of a pipeline decode their rows once."""
+        old, new = jobs("old", 100), jobs("new", 40)
+        self.ask("LPUSH", "k", *old)
+        rows = note_keys(self, "raw_values")
+        self.line.write(b"".join(b"LPUSH k %b\r\nLTRIM k 0 99\r\n" % j for j in new))
+        self.cluster.advance(1)
+        self.assertEqual(self.line.received(), [101, "OK"] * 40)
+        self.assertLess(len(rows), 40)
+        self.assertEqual(self.ask("LRANGE", "k", 0, -1), (old + new)[:-101:-1])
+
     def test_an_expired_list_frees_its_rows(self) -> None:
         """A push after the expiry begins a new list."""
         for key in "ab":

@@ -307,4 +307,18 @@ MUTATIONS = (
         "pass",
         "tests.web.test_commands.CommandTests.test_repeated_read_of_list",
     ),
+    Mutation(
+        "R49",
+        "a trim in a pipeline ignores the record of the client's node",
+        'name == b"ltrim" and not step.list_reads',
+        'name == b"ltrim"',
+        "tests.resp.test_late_elements.TrimTests.test_a_pipeline_at_a_new_primary",
+    ),
+    Mutation(
+        "R49",
+        "a trim in a pipeline does not end the record of the primary",
+        "not (list_reads and list_reads.find(stored_key(database, words[0])))",
+        "True",
+        "tests.resp.test_late_elements.TrimTests.test_a_pipeline_at_another_node",
+    ),
 )
