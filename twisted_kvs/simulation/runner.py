@@ -32,6 +32,7 @@ from .control.plans import CONTROL, ComparisonPlan, draw_comparison
 from .drawing import draw
 from .excuses.events import Event
 from .fault_kinds import FAULTS, MODE_FAULTS
+from .flush_drawing import with_flushes
 from .histories import SMALL_HISTORY, Plan, run
 from .link_drawing import draw_links
 from .modes import LINKS
@@ -307,7 +308,7 @@ def plan_of(seed: int, order: RunOptions) -> Plan | ComparisonPlan:
     """Return the history of a seed: small, large, or a comparison with a control."""
     modes = [name for name in order.modes if name not in (SMALL_HISTORY, LARGE_HISTORY)]
     if SMALL_HISTORY in order.modes or (seed % LARGE_EVERY and not order.modes):
-        return draw_small(seed, modes, order.faults)
+        return with_flushes(draw_small(seed, modes, order.faults), order.faults)
     is_linked = (
         not modes and Random(f"{LINKS.name} or not {seed}").random() < LINKS_SHARE
     )
@@ -317,7 +318,7 @@ def plan_of(seed: int, order: RunOptions) -> Plan | ComparisonPlan:
     is_drawn = may_compare and Random(f"{CONTROL} {seed}").random() < COMPARISON_SHARE
     if is_drawn or CONTROL in order.modes:
         return draw_comparison(seed, order.faults)
-    return draw(seed, modes, order.faults)
+    return with_flushes(draw(seed, modes, order.faults), order.faults)
 
 
 def run_seeds(

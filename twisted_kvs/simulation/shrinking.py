@@ -12,6 +12,7 @@ from .control.comparison import Difference, compare
 from .control.plans import Command, ComparisonPlan
 from .drawing import DESTRUCTIVE, every_form
 from .fault_kinds import FAULTS, Op
+from .flush_drawing import FLUSH_FORMS
 from .histories import Plan, checker_of
 from .small_histories import SMALL_FORMS
 
@@ -155,7 +156,8 @@ def _simplifiers(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
             yield partial(replace, shops=(simple,))
     for nodes in range(1 if plan.shops else 2, plan.nodes):
         yield partial(_with_nodes, nodes=nodes)
-    forms = {one.name: one for one in SMALL_FORMS} | every_form((*FAULTS, DESTRUCTIVE))
+    forms = {one.name: one for one in (*SMALL_FORMS, *FLUSH_FORMS)}
+    forms |= every_form((*FAULTS, DESTRUCTIVE))
     for index, (name, *arguments) in enumerate(plan.history):
         known = forms.get(str(name))
         simplest = [values[0] for values in known.arguments] if known else []

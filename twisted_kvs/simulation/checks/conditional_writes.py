@@ -58,7 +58,7 @@ def etags_of(live: Sequence[Write], wall_us: int) -> tuple[str, ...]:
     winner = shown_of(live)
     if winner is None or 0 < winner.expires <= wall_us:
         return ()
-    live = [w for w in live if w.ts >= 0]
+    live = [w for w in live if w.ts >= 0 and not w.flush]
     dots = {w.dot for w in live if not (w.value and w.evicted)}
     # A freed value is an expired one without its bytes.  Use the dot of its original,
     # unless a sibling has replaced the original.

@@ -14,7 +14,7 @@ in its docstring.
 Each stored version has a ``ModelVersion``, with each ``Effect`` that it has seen.
 
 Rules: R5, winner; R32, join; R33, changes of CRDTs; R34, garbage collection in CRDTs;
-R45, eviction; R47, pages; R63, TTLs of fields.
+R45, eviction; R47, pages; R63, TTLs of fields; R65, clears.
 """
 
 from __future__ import annotations
@@ -137,7 +137,7 @@ class CrdtChecks:
         self._excuses: dict[Effect, Event] = {}
         """The event that first allowed each effect to be missing, or to come back."""
         facts.oracle.crdt_keys.update(KEYS, RACED_KEYS, RACED_SETS, [HLL])
-        self._models: dict[Dot, ModelVersion] = {}
+        self._models: dict[Write, ModelVersion] = {}
         self._stable: dict[Process, VersionVector] = {}
         self._ever_stable: set[ModelVersion] = set()
         """The versions that were ever stable at a node: all members had reported them.
@@ -164,7 +164,12 @@ class CrdtChecks:
         return list(simplified(replies, timed, applied.wall_us))
 
     def on_version(
-        self, applied: AppliedBatch, dot: Dot, commands: list[Words], *, by_redis: bool
+        self,
+        applied: AppliedBatch,
+        write: Write,
+        commands: list[Words],
+        *,
+        by_redis: bool,
     ) -> None:
         """
         Model a new version, and check its timestamp and TTL.
@@ -172,7 +177,6 @@ class CrdtChecks:
         :param commands: the commands that have made the version.
         :param by_redis: False if the commands stand for an HTTP write.
         """
-        write = self._oracle.writes[dot]
         process, siblings, now = (
             applied.process,
             applied.before[write.key],
@@ -239,9 +243,9 @@ class CrdtChecks:
         self._add(model)
         self._events["merged"] += len(siblings) > 1
 
-    def on_request(self, request_id: str, dot: Dot) -> None:
+    def on_request(self, request_id: str, write: Write) -> None:
         """Record which request has made a version that ``on_version`` has got."""
-        if not request_id or (model := self._models.get(dot)) is None:
+        if not request_id or (model := self._models.get(write)) is None:
             return
         name = request_id.partition("+")[0], model.write.key
         tries = self._requests.setdefault(name, [])
@@ -335,7 +339,7 @@ class CrdtChecks:
 
     def on_eviction(self, dot: Dot, before: Antichain) -> None:
         """Model an eviction: it has seen no effect, and so removes none."""
-        model = self._model_of(dot)
+        model = self._model_of(self._oracle.writes[dot])
         model.is_eviction = True
         for old in self._split_siblings(before)[0] if has_crdt(before) else ():
             model.evicted |= {old, *old.evicted}
@@ -344,11 +348,11 @@ class CrdtChecks:
         self, siblings: Sequence[Version | Write]
     ) -> tuple[list[ModelVersion], set[ModelVersion]]:
         """Return the siblings that a join includes, and the versions it omits."""
-        models = [self._model_of(one.dot) for one in siblings]
+        models = [self._model_of(one) for one in siblings]
         if len(models) < 2 or not any(one.evicted for one in models):
             return models, set()
         dots = lost_to_eviction(versions_of(one.write for one in models))
-        demand_left_out(models, lost := list(map(self._model_of, dots)))
+        demand_left_out(models, lost := [m for m in models if m.write.dot in dots])
         included = [one for one in models if one not in lost]
         return included, {old for one in lost for old in (one, *one.sources)}
 
@@ -429,7 +433,7 @@ class CrdtChecks:
         """Return whether a CRDT may have dropped the history of some writers."""
         writers: set[object] = set()
         for write in writes:
-            if (model := self._models.get(write.dot)) and model.replaces:
+            if (model := self._models.get(write)) and model.replaces:
                 writers.update(["plain", "lagging"] if model.lags else ["plain"])
             if is_plain(write):
                 # All plain values together count as one writer.  Each of their distinct
@@ -446,12 +450,11 @@ class CrdtChecks:
     def _add(self, model: ModelVersion) -> None:
         model.cluster_us = self._oracle.latest_us()
         model.missed |= {e for e in self._ever_stable if e.write.key == model.write.key}
-        self._models[model.write.dot] = model
+        self._models[model.write] = model
 
-    def _model_of(self, dot: Dot) -> ModelVersion:
+    def _model_of(self, version: Version | Write) -> ModelVersion:
         """Return a version's model; create it if no command wrote the version."""
-        if dot not in self._models:
-            write = self._oracle.writes[dot]
+        if (write := self._oracle.write_of(version)) not in self._models:
             model = ModelVersion(write)
             if write.ts < 0:
                 sealed = self._oracle.live(write.key, earlier_than(write))
@@ -460,8 +463,25 @@ class CrdtChecks:
                 model.unsure |= self._excuse(expired, Event.PARTITION)
             elif is_plain(write) and write.value is not None:
                 model.ttls = model.ttls_seen = {plain_ttl(write)}
+            elif write.value and any(w.flush for w in self._oracle.by_key[write.key]):
+                self._model_merge(model)
             self._add(model)
-        return self._models[dot]
+        return self._models[write]
+
+    def _model_merge(self, model: ModelVersion) -> None:
+        """Model the join of siblings that a replica stores when it settles a clear."""
+        write = model.write
+        siblings = self._oracle.live(write.key, earlier_than(write))
+        known = self._known(write.key, earlier_than(write))
+        included, model.left_out = self._split_siblings(siblings)
+        for old in included:
+            model.include(old)
+            model.is_crdt_string |= old.is_crdt_string
+            model.ttls_seen |= old.ttls_seen
+        bounds = self.bounds(known, siblings)
+        model.unsure |= (model.added & bounds.may) - bounds.must
+        ttls = self._allowed_ttls(siblings, known, self._unexpired(known, bounds))
+        model.ttls = {one for one in ttls if one.expires == _key_expiry(write)} or ttls
 
     def _expired_under(self, seal: Write) -> set[Effect]:
         """
@@ -475,7 +495,7 @@ class CrdtChecks:
         ttls = self._allowed_ttls(live, known, bounds)
         return (all_bounds.must - bounds.must) | {
             effect
-            for model in [self._model_of(one.dot) for one in live]
+            for model in [self._model_of(one) for one in live]
             if has_expired(ttls | model.ttls, now_us)
             for effect in model.live
         }
@@ -485,7 +505,7 @@ class CrdtChecks:
     ) -> list[ModelVersion]:
         writes = self._oracle.by_key.get(key, ())
         return [
-            self._model_of(w.dot) for w in writes if covered(w, vector) and w is not but
+            self._model_of(w) for w in writes if covered(w, vector) and w is not but
         ]
 
     def bounds(
@@ -540,7 +560,7 @@ class CrdtChecks:
         return {
             effect
             for effect in effects
-            if effect.is_set and (earlier := self._models.get(effect.origin.dot))
+            if effect.is_set and (earlier := self._models.get(effect.origin))
             for later in siblings
             if later.ends_replaced and effect not in later.live
             if later.write.ts > earlier.cluster_us + TIE_US
@@ -569,7 +589,7 @@ class CrdtChecks:
         while gone and to_visit:
             later = to_visit.pop()
             actors = both_actors(later.origin.actor)
-            if (model := self._models.get(later.origin.dot)) is not None:
+            if (model := self._models.get(later.origin)) is not None:
                 found = {e for e in gone & model.live if e.item == later.item}
                 found = {e for e in found if e.origin.actor in actors}
                 back, gone, to_visit = back | found, gone - found, [*to_visit, *found]
@@ -604,7 +624,7 @@ class CrdtChecks:
         later head.  Until the pages arrive, the node may show or omit each of these
         effects.
         """
-        heads = [self._model_of(one.dot) for one in siblings if is_paged(one.value)]
+        heads = [self._model_of(one) for one in siblings if is_paged(one.value)]
         missing = {source for one in heads for source in one.sources}.difference(known)
         addresses = [p for one in missing for p in self._pages.written_with(one.write)]
         effects = {e for one in (*known, *missing) if addresses for e in one.added}
@@ -613,7 +633,7 @@ class CrdtChecks:
 
     def _expired_effects(self, siblings: Sequence[Version | Write]) -> set[Effect]:
         """Return the effects of each sibling that had expired when another was made."""
-        models = [self._model_of(old.dot) for old in siblings]
+        models = [self._model_of(old) for old in siblings]
         return {
             effect
             for old in models
@@ -634,7 +654,7 @@ class CrdtChecks:
         undone = {effect for model in known for effect in model.undone}
         if not undone:
             return undone
-        models = [self._model_of(one.dot) for one in siblings]
+        models = [self._model_of(one) for one in siblings]
         contained = {effect for model in models for effect in model.live}
         return (undone & contained).difference(*[model.removed for model in models])
 
@@ -722,7 +742,7 @@ class CrdtChecks:
             self._ever_stable.update(versions)
             for write in self._oracle.by_key.get(key, ()):
                 if not covered(write, state.vv):
-                    self._model_of(write.dot).missed.update(versions)
+                    self._model_of(write).missed.update(versions)
 
     def _check_key(self, replica: Replica, key: str) -> None:
         disk = replica._reader

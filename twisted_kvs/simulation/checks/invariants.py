@@ -12,6 +12,8 @@ seal is one for many keys.
 * Closure: a write that VV covers is live here, or dominated by a live version, or
   above a cut.  Or compaction has removed its key, with a seal below the floor.
 * A version below the floor is gone as soon as VV covers a bulk seal that replaces it.
+* A version is gone as soon as VV covers a clear that removes it.  Only such a clear
+  adds a tombstone to a key, and only until it is settled.
 * Nothing early: VV covers every live version.
 * Antichain: the live versions of a key are pairwise concurrent.
 * Equal VVs and cuts mean equal live versions, seals aside, at any two nodes and times.
@@ -24,7 +26,7 @@ for the durable state, which clients and peers see.  After a split it holds for 
 of the replica's group.
 
 Rules: R3, write; R6, knowledge, applied and durable; R21, batches; R28, lost writes;
-R52, long steps.
+R52, long steps; R65, clears.
 """
 
 from __future__ import annotations
@@ -35,7 +37,9 @@ from msgspec.structs import replace
 
 from twisted_kvs.core.causality import Dot, VersionVector, leq
 from twisted_kvs.core.gc.bulk_seals import BulkSeal, is_bulk
+from twisted_kvs.core.gc.clears import ClearTombstone
 from twisted_kvs.core.replica.outcomes import Frontier
+from twisted_kvs.core.replica.records.cuts import below
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Antichain, Load, Outline, Outlines, Version
 from twisted_kvs.simulation.model.oracle import (
@@ -159,6 +163,8 @@ class Invariants:
         live, get = set[Dot](), dict(vv).get
         for key, siblings in zip(keys, stored, strict=True):
             writes = self.oracle.by_key[key]
+            if self.oracle.flushes:
+                siblings = self._check_flushed(key, siblings, state)
             # All that the check of a key depends on.  Most keys are in a state that was
             # checked before, here or at another replica.
             is_covered = [get(write.actor, 0) >= write.counter for write in writes]
@@ -173,6 +179,22 @@ class Invariants:
             live |= shown
         known = self._live_by_vv.setdefault((vv, cuts, foreign), frozenset(live))
         assert known == live, f"equal VV {state.vv}, but different live versions"
+
+    def _check_flushed(self, key: str, versions: Outlines, state: Frontier) -> Outlines:
+        """Check what clears leave of a key; return its stored siblings."""
+        known = below(state.vv, state.cuts)
+        stored = tuple(v for v in versions if not isinstance(v, ClearTombstone))
+        derived = {v.dot for v in versions if isinstance(v, ClearTombstone)}
+        for write in self.oracle.by_key[key]:
+            if (flush := write.flush) and covered(write, known):
+                is_settled = flush.is_settled(known)
+                derived -= set() if is_settled else {write.dot}
+                for one in map(self.oracle.write_of, stored):
+                    assert not flush.removes(one, is_settled=is_settled), (
+                        f"the clear {write.dot} has left {one}"
+                    )
+        assert not derived, f"{key} has the tombstones of {derived} at VV {state.vv}"
+        return stored
 
     def _check_key(
         self, key: str, versions: Outlines, state: Frontier
@@ -189,7 +211,10 @@ class Invariants:
         dots = {write.dot for write in siblings}
         assert len(dots) == len(siblings), f"duplicate versions: {siblings}"
         bulk = [w for w in writes if w.dot in self.oracle.unstored and covered(w, vv)]
+        flushed = [w for w in writes if w.flush and covered(w, vv)]
         for write in writes:
+            if write.flush:
+                continue
             if write.counter > state.cuts.get(write.actor, write.counter):
                 assert write.dot not in dots, f"{write} is above a cut: {state.cuts}"
             elif write in bulk:
@@ -197,7 +222,7 @@ class Invariants:
                 assert not survivors, f"the bulk seal {write} has left {survivors}"
             elif covered(write, vv) and write.dot not in dots:
                 later = siblings + bulk if covered(write, state.floor) else siblings
-                is_replaced = any(after(x, write) for x in later)
+                is_replaced = any(after(x, write) for x in (*later, *flushed))
                 assert is_replaced or is_compacted(write, writes, state.floor), (
                     f"VV {vv} covers {write}, which is missing"
                 )

@@ -1,7 +1,7 @@
 """
 Checks that a store's counts of keys, and of keys with a TTL, agree with a listing.
 
-Rules: R24, lists; R63, TTLs of fields.
+Rules: R24, lists; R63, TTLs of fields; R65, clears.
 """
 
 from __future__ import annotations
@@ -23,7 +23,8 @@ def check_key_counts(node: Node) -> None:
     _, (wall_us, dot), counts = storage.readable
     # Skip a count that is incomplete, as between two keys with the same expiry: nodes
     # do not use it.
-    if storage.result.unfolded or dot != END:
+    # Nor do they use one with keys that a clear hides.
+    if storage.result.unfolded or dot != END or node.replica.antichains.clears.hides:
         return
     listed = Counter[tuple[int, str]]()
     for key, siblings in node.replica.antichains.lister()(BEFORE_ENCODED):

@@ -14,6 +14,8 @@ _SCANS = frozenset({"HSCAN", "SSCAN", "ZSCAN"})
 _RANGES = frozenset({"ZRANGE", "ZRANGEBYSCORE"})
 _LISTINGS = frozenset({"HGETALL", "SMEMBERS", *_RANGES, *_SCANS})
 _SIZES = frozenset({"HLEN", "SCARD", "ZCARD"})
+FLUSHED = object()
+"""The reply of a DEL that stands for a flush, which does not say what it found."""
 READS = frozenset(
     {*_LISTINGS, *_SIZES, "HGET", "SISMEMBER", "ZSCORE", "ZRANK", "SRANDMEMBER"}
 )
@@ -43,6 +45,9 @@ def demand_replies(before: Numbers, replies: Iterable[tuple[Words, object]]) -> 
     numbers = dict(before)
     for words, reply in replies:
         found: object
+        if reply is FLUSHED:
+            numbers.clear()
+            continue
         if words[0] == "SRANDMEMBER":
             members: list[object] = [name.encode() for name in numbers]
             assert reply in (members or [None]), f"{words} got {reply!r} of {members}"

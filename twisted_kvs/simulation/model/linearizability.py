@@ -19,6 +19,7 @@ LIFE_S = 10_000_000
 """The unit of TTLs: so large that no clock changes a rounded reply."""
 FOREVER = -1
 QUERIES = frozenset({"GET", "TTL", "MGET", "EXISTS", "SMEMBERS"})
+FLUSHES = "FLUSHDB", "FLUSHALL"
 STATES_MAX = 500_000
 """The most states that the search visits; each call without a reply may double them."""
 NO_SUCH_KEY = "ERR no such key"
@@ -111,6 +112,10 @@ class _Keys:
         self.changed: set[str] = set()
 
     def run(self, words: Words) -> object:
+        if words[0] in FLUSHES:
+            self.changed.update(self.entries)
+            self.entries.clear()
+            return "OK"
         name, key, *arguments = words
         value, ttl = self.entries.get(key, (None, -2))
         match name, *arguments:

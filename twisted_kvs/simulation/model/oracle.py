@@ -4,8 +4,12 @@ The oracle: what should happen, derived from every write that was made.
 It uses plain tuples and dicts, and only the formats of the core, so that a mistake in
 the core is not repeated here.  The tests compare it with an even simpler definition.
 
+A flush is one write, a clear, but means a DEL of each key of its range at one instant.
+So each such key has a *derived* tombstone here, with the dot and the timestamp of the
+clear.  That includes the keys that are first written later.
+
 Rules: R1, identity; R3, write; R9, delete; R21, batches; R28, lost writes;
-R31, renewals; R45, eviction; R46, absent members.
+R31, renewals; R45, eviction; R46, absent members; R65, clears.
 """
 
 from __future__ import annotations
@@ -15,7 +19,7 @@ from dataclasses import dataclass, field, replace
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
 from twisted_kvs.core.values import FREED, merges
-from twisted_kvs.core.versions import Version
+from twisted_kvs.core.versions import Outline, Version
 
 
 @dataclass(frozen=True)
@@ -36,6 +40,8 @@ class Write:
     evicted: tuple[tuple[Actor, int, int], ...] = ()
     """For the tombstone of an eviction: actor, counter and timestamp of each evicted
     write that it records."""
+    flush: Flush | None = field(default=None, repr=False)
+    """For a derived tombstone: the flush that it stands for."""
 
     @property
     def dot(self) -> Dot:
@@ -50,6 +56,36 @@ class Write:
         host, port = self.actor.partition("#")[0].split(":")
         address = (*(int(part) for part in host.split(".")), int(port))
         return self.ts, address, self.actor, self.counter
+
+
+@dataclass(eq=False)
+class Flush:
+    """The oracle's record of one clear."""
+
+    clear: Write
+    keys: Container[str]
+    seen: VersionVector
+    """The writes that it deletes."""
+    wall_us: int
+    """The time by which its node has told expired values from others."""
+    settled_by: list[Write] = field(default_factory=list)
+    """The settled clears that have replaced it."""
+
+    def tombstone(self, key: str) -> Write:
+        """Return what a DEL of a key would have written."""
+        return Write(*self.clear.dot, key, None, self.clear.ts, self.seen, flush=self)
+
+    def is_settled(self, vector: VersionVector) -> bool:
+        """Return whether its tombstones compete no more at a node with ``vector``."""
+        return any(covered(one, vector) for one in self.settled_by)
+
+    def removes(self, write: Write, *, is_settled: bool) -> bool:
+        """
+        Return whether a write is no sibling any more.  A CRDT without a value stays for
+        its history, until the clear is settled.
+        """
+        is_empty = merges(write.value) and 0 < write.expires <= self.wall_us
+        return covered(write, self.seen) and (is_settled or not is_empty)
 
 
 def is_compacted(write: Write, seals: Iterable[Write], floor: VersionVector) -> bool:
@@ -125,6 +161,26 @@ def _not_replaced(writes: Sequence[Write]) -> list[Write]:
     return [w for w in writes if not any(after(x, w) for x in reversed(writes))]
 
 
+def _left_by_flushes(known: Sequence[Write], settled: VersionVector) -> list[Write]:
+    """
+    Return the siblings among the writes of a key, which include derived tombstones.
+
+    :param settled: covers the settled clears that count.
+    """
+    flushes = {w: w.flush for w in known if w.flush}
+    left = _not_replaced([w for w in known if not w.flush])
+    for flush in flushes.values():
+        is_settled = flush.is_settled(settled)
+        left = [w for w in left if not flush.removes(w, is_settled=is_settled)]
+    # A seal ends no derived tombstone, since each replica drops seals in its own time.
+    later = [w for w in (*left, *flushes) if w.ts >= 0]
+    return left + [
+        tombstone
+        for tombstone, flush in flushes.items()
+        if not (flush.is_settled(settled) or any(after(w, tombstone) for w in later))
+    ]
+
+
 def joined(*vectors: VersionVector) -> dict[Actor, int]:
     """Return the join of version vectors: their pointwise maximum."""
     # Sort, so that each actor's greatest counter comes last and stays in the dict.
@@ -137,6 +193,8 @@ class Oracle:
     def __init__(self) -> None:
         self.writes: dict[Dot, Write] = {}
         self.by_key: dict[str, list[Write]] = {}
+        """The writes of each key that was ever written, with its derived tombstones."""
+        self.flushes: dict[Dot, Flush] = {}
         self.unfinished: dict[Dot, Dot] = {}
         """Maps each earlier write of an atomic batch to the batch's last write."""
         self.renewals: set[Dot] = set()
@@ -181,7 +239,25 @@ class Oracle:
         self.writes[write.dot] = write
         if merges(write.value):
             self.crdt_keys.add(write.key)
-        self.by_key.setdefault(write.key, []).append(write)
+        if write.key not in self.by_key:
+            flushes = [one for one in self.flushes.values() if write.key in one.keys]
+            self.by_key[write.key] = [one.tombstone(write.key) for one in flushes]
+        self.by_key[write.key].append(write)
+
+    def add_flush(self, flush: Flush) -> list[Write]:
+        """Record what a minted clear deletes; return its derived tombstones."""
+        self.flushes[flush.clear.dot] = flush
+        tombstones = [flush.tombstone(key) for key in self.by_key if key in flush.keys]
+        for tombstone in tombstones:
+            self.by_key[tombstone.key].append(tombstone)
+        return tombstones
+
+    def write_of(self, sibling: Outline | Write) -> Write:
+        """Return the record of a sibling; its dot alone names no derived tombstone."""
+        write = self.writes[sibling.dot]
+        if sibling.dot in self.flushes and sibling.key != write.key:
+            [write] = [w for w in self.by_key[sibling.key] if w.dot == sibling.dot]
+        return write
 
     def demand_closed(
         self, vector: VersionVector, foreign: Container[str] = ()
@@ -208,7 +284,8 @@ class Oracle:
         """
         Return the siblings of a key if exactly the writes in ``vector`` are known.
 
-        :param seals: if False, act as if there were no seals and no evictions.
+        :param seals: if False, act as if there were no seals and no evictions, and no
+            clear was settled.
         """
         known = [
             w
@@ -216,6 +293,8 @@ class Oracle:
             if covered(w, vector)
             if seals or (w.ts >= 0 and w.dot not in self.evictions)
         ]
+        if self.flushes:
+            return _left_by_flushes(known, vector if seals else {})
         return _not_replaced(known)
 
     def named(self, key: str, vector: VersionVector) -> list[Write]:

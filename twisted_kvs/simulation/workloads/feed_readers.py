@@ -16,7 +16,7 @@ The readers check these promises:
 * Whenever a page says that the reader has caught up, the copy is what the node shows.
 * No key returns to an earlier state, except after a reset.
 * A reader must begin anew only if its node lacks a write that it may have received, or
-  a deletion that left no grave.
+  a deletion that left no grave, or if the reader lacks a flush of its keys.
 
 Rule: R26, feed.
 """
@@ -154,7 +154,7 @@ class Readers:
         is_strict = not self._timeline.destroyed_by
         if page.reset:
             if since is not None and is_strict:
-                self._check_reset(since, node)
+                self._check_reset(since, reader.prefix, node)
             reader.copy.clear()
         received = EMPTY if page.reset or since is None else since.seen
         for key, siblings in page.keys:
@@ -180,12 +180,17 @@ class Readers:
         found = {key: self._pages.whole(visible(read(key)), read) for key in keys}
         return {key: value for key, value in found.items() if value}
 
-    def _check_reset(self, since: Checkpoint, node: Node) -> None:
+    def _check_reset(self, since: Checkpoint, prefix: str, node: Node) -> None:
         """Check that a reset was needed: the node cannot resume at the checkpoint."""
         writes, durable = self._oracle.writes.values(), node.replica.durable
         if any(covered(w, since.seen) and not covered(w, durable.vv) for w in writes):
             self._events["feed reset: write missing"] += 1
             return
+        for flush in self._oracle.flushes.values():
+            is_new = covered(flush.clear, durable.vv) > covered(flush.clear, since.done)
+            if is_new and f"{prefix}k" in flush.keys:
+                self._events["feed reset: flushed"] += 1
+                return
         assert self._lost_graves.excuse_reset(node.me, since.done), (
             f"{node.me} has a grave of each deletion that the reader lacks, "
             "and resets the feed"

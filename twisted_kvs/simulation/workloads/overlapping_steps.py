@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from contextlib import suppress
 from random import Random
 
 from twisted.internet.defer import maybeDeferred
@@ -23,12 +24,13 @@ from twisted.internet.defer import maybeDeferred
 from twisted_kvs.core.causality import Name, covers
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.replica.operations.step_snapshot import StepSnapshot
+from twisted_kvs.core.replica.operations.step_snapshot import MustRestart, StepSnapshot
 from twisted_kvs.simulation.checks.refusals import ErrorKind, Requires, kind_of
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.promises import NO_ORDER, SETTLED_S
 from twisted_kvs.simulation.model.jobs import Act, QueueCall
 from twisted_kvs.simulation.model.linearizability import (
+    FLUSHES,
     LUA,
     RaceCall,
     Words,
@@ -77,6 +79,17 @@ class OverlappingSteps(ScriptedClients):
     def overlap_steps(self, draw: int) -> None:
         """Long and short steps race for two or three keys."""
         self._begin(draw)
+        self._conclude()
+
+    @operation
+    def overlap_flush(self, draw: int) -> None:
+        """Like ``overlap_steps``, beside a flush, which may be in a long step."""
+        self._begin(draw)
+        commands: list[Words] = [("FLUSHDB", "SYNC")]
+        if draw % 2:
+            commands += ("EVAL", LUA["slow"], "0", "0.25"), *self._draw(_COMMANDS, 2)
+        self._rng.shuffle(commands)
+        self._send(commands, self._rng.uniform(0, 0.5), None)
         self._conclude()
 
     @operation
@@ -131,7 +144,9 @@ class OverlappingSteps(ScriptedClients):
             readers = process.node.queries._long_steps.running
             for step in *readers, *process.node.requests.local.long_steps.running:
                 if step._has_begun and not step.snapshot.is_fixed:
-                    self._check_snapshot(step.snapshot)
+                    # A step that would read a flushed key begins anew.
+                    with suppress(MustRestart):
+                        self._check_snapshot(step.snapshot)
         disk = self._cluster.disks.get(self._testbed.at(self._primary))
         if self._writes_left and disk and not disk.lingers:
             self._writes_left -= 1
@@ -182,7 +197,7 @@ class OverlappingSteps(ScriptedClients):
             yield after_s
         is_long, timeline = len(commands) > 1, self._testbed.timeline
         keys = *self._keys, self._lock
-        raced = [at for at, words in enumerate(commands) if words[1] in keys]
+        raced = [at for at, w in enumerate(commands) if w[1] in keys or w[0] in FLUSHES]
         step = RaceCall(tuple(commands[at] for at in raced), is_long, sent=timeline.now)
         self._race += [step] * bool(raced)
         framed = [("MULTI",), *commands, ("EXEC",)] if is_long else commands
@@ -236,6 +251,9 @@ class OverlappingSteps(ScriptedClients):
         is_evicted = testbed.monitor.evictions.any_since(
             self._began, [*self._keys, self._lock]
         )
+        flushes = sum(w[0] in FLUSHES for step in self._race for w in step.commands)
+        if testbed.monitor.clears.count(since=self._began - SETTLED_S) > flushes:
+            return  # Another client has flushed.
         if is_evicted or (self._cluster.settings.redis_local and not self._is_majority):
             return
         if testbed.verdicts.judges("order: long steps", self._excuse()):
