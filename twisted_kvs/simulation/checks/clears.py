@@ -23,7 +23,8 @@ from attrs import define
 
 from twisted_kvs.commands.table import FLUSH
 from twisted_kvs.core.causality import VersionVector, leq
-from twisted_kvs.core.gc.clears import Clear
+from twisted_kvs.core.gc.clears import Clear, prefix_of
+from twisted_kvs.core.keys.databases import is_encoded
 from twisted_kvs.core.keys.rows import is_clear, is_internal
 from twisted_kvs.core.versions import Antichain, Version, visible
 from twisted_kvs.node import Node
@@ -36,7 +37,6 @@ from twisted_kvs.simulation.world.values import applied_values, durable_values
 from .applied_batch import AppliedBatch
 from .crdts import KEYS, CrdtChecks
 from .facts import Facts
-from .pages import versions_of
 from .stability import StabilityChecks
 
 DROPPED_S = 40.0
@@ -106,13 +106,15 @@ class ClearChecks:
                 left = [one for one in had if not covered(one, flush.seen)]
                 assert not left, f"{write} leaves {left}, which its node had"
                 assert write.ts == applied.ts, f"{write} was made at {applied.ts}"
+            if not (is_repeated or prefix_of(key)):
                 self._check_nothing_left(applied, accepted)
         for name in KEYS:
             if name in oracle.by_key and name in flush.keys:
-                self._model_delete(applied, flush, name)
+                with checking("merging"):
+                    self._crdts.on_flush(applied, oracle.write_of(flush.tombstone(name)))
 
     def _check_nothing_left(self, applied: AppliedBatch, accepted: Accepted) -> None:
-        """Check that a flush leaves only the keys which later commands name."""
+        """Check that database 0 has only the keys which later commands name."""
         if applied.long_versions:
             return  # Its node shows concurrent writes, too.
         later: set[bytes] = set()
@@ -120,24 +122,12 @@ class ClearChecks:
             for name, words, _ in step.commands:
                 later = set() if is_flush(name) else later.union(words)
         process = applied.process
+        owned = process.node.runtime.key_rules.owned
         for key in self._keys_of(process):
+            if is_encoded(key) or key in owned:
+                continue
             shown = visible(applied_values(process.node)(key), wall_us=applied.wall_us)
             assert not shown or key.encode() in later, f"a flush has left {shown}"
-
-    def _model_delete(self, applied: AppliedBatch, flush: Flush, key: str) -> None:
-        """Tell the CRDT checker of a DEL, unless the flush has written the key."""
-        if key not in applied.before:
-            earlier = {
-                **applied.vv,
-                flush.clear.actor: flush.seen.get(flush.clear.actor, 0),
-            }
-            applied.before[key] = versions_of(self._oracle.live(key, earlier))
-            tombstone = self._oracle.write_of(flush.tombstone(key))
-            with checking("merging"):
-                self._crdts.on_version(
-                    applied, tombstone, [("DEL", key)], by_redis=True
-                )
-            del applied.before[key]
 
     def _keys_of(self, process: Process) -> list[str]:
         keys = [key for key in self._oracle.by_key if not is_internal(key)]

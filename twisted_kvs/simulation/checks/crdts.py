@@ -225,11 +225,7 @@ class CrdtChecks:
             self._run(model, words, expiries)
             self.executions.setdefault(words, []).append((process, write))
         if replaces_whole_value(commands):
-            # SET and DEL also replace what the client knows and the node lacks.
-            for other in self._known(write.key, write.past, but=write):
-                if other not in known:
-                    model.unsure |= self._excuse(other.added - had, Event.PARTITION)
-                    model.undone |= other.removed - model.removed
+            self._replace_lacked(model, known, had)
         joined = joined_siblings(included)
         if all(is_plain(one.write) for one in joined):
             # A plain value does not record whether it ever had a TTL.
@@ -242,6 +238,30 @@ class CrdtChecks:
         self._check_new_ttl(model, ttls_after(commands, before, write, now))
         self._add(model)
         self._events["merged"] += len(siblings) > 1
+
+    def _replace_lacked(
+        self, model: ModelVersion, known: Sequence[ModelVersion], had: set[Effect]
+    ) -> None:
+        """Record that a SET or DEL replaces what is in its past, and its node lacks."""
+        write = model.write
+        for other in self._known(write.key, write.past, but=write):
+            if other not in known:
+                model.unsure |= self._excuse(other.added - had, Event.PARTITION)
+                model.undone |= other.removed - model.removed
+
+    def on_flush(self, applied: AppliedBatch, tombstone: Write) -> None:
+        """Model the derived tombstone of a flush as a DEL."""
+        key, actor = tombstone.key, tombstone.actor
+        if key in applied.before:
+            # The batch has a version of the key, which has deleted what its node had.
+            known = self._known(key, applied.vv)
+            had = {effect for model in known for effect in model.added}
+            self._replace_lacked(self._model_of(tombstone), known, had)
+            return
+        earlier = {**applied.vv, actor: tombstone.past.get(actor, 0)}
+        applied.before[key] = versions_of(self._oracle.live(key, earlier))
+        self.on_version(applied, tombstone, [("DEL", key)], by_redis=True)
+        del applied.before[key]
 
     def on_request(self, request_id: str, write: Write) -> None:
         """Record which request has made a version that ``on_version`` has got."""
@@ -463,10 +483,14 @@ class CrdtChecks:
                 model.unsure |= self._excuse(expired, Event.PARTITION)
             elif is_plain(write) and write.value is not None:
                 model.ttls = model.ttls_seen = {plain_ttl(write)}
-            elif write.value and any(w.flush for w in self._oracle.by_key[write.key]):
+            elif write.value and self._may_settle(write):
                 self._model_merge(model)
             self._add(model)
         return self._models[write]
+
+    def _may_settle(self, write: Write) -> bool:
+        is_flushed = any(one.flush for one in self._oracle.by_key[write.key])
+        return is_flushed and write.dot not in self._oracle.evictions
 
     def _model_merge(self, model: ModelVersion) -> None:
         """Model the join of siblings that a replica stores when it settles a clear."""

@@ -49,7 +49,7 @@ class FlushClients:
     def flush_between(self, node: int, draw: int, waits: bool) -> None:
         """A client writes, flushes and writes, mostly in one transaction."""
         rng = Random(draw)
-        commands = [*self._writes(rng), (rng.choice(FLUSHES),), *self._writes(rng)]
+        commands = [*self._writes(rng), (rng.choices(FLUSHES, (6, 1))[0],), *self._writes(rng)]
         if rng.random() < 0.1:
             commands += ("FLUSHDB",), *self._writes(rng)
         if rng.random() < 0.7:
