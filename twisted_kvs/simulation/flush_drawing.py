@@ -12,7 +12,7 @@ from random import Random
 
 from .fault_kinds import DRAW, NODE, YES_NO, form
 from .histories import Plan
-from .modes import MAJORITY, QUEUES, drawn
+from .modes import drawn
 
 FLUSHES_SHARE = 0.2
 """The fraction of histories that get flushes."""
@@ -27,10 +27,6 @@ FLUSH_FORMS = (
 _COUNT = form("count_keys", NODE)
 _EXPOSING = "ambush", "partition", "shift_partition", "await_absence", "cache", "skew"
 """A flush after one of these operations meets a fault, or a client's cache."""
-_UNMODELLED = (
-    *(one.name for one in (*QUEUES.workloads, *QUEUES.scenarios)),
-    *("take_ids", "take_ids_apart", "witness"),
-)
 
 
 def with_flushes(
@@ -43,9 +39,7 @@ def with_flushes(
     """
     rng = Random(f"flushes {plan.seed}")
     # Beside the last release a flush writes no clear, and is not atomic.
-    if rng.random() >= share or plan.older or MAJORITY.name in plan.modes:
-        return plan
-    if any(op[0] in _UNMODELLED and op[0] != "advance" for op in plan.history):
+    if rng.random() >= share or plan.older:
         return plan
     forms = [one for one in FLUSH_FORMS if set(one.needs).issubset(allowed)]
     history = list(plan.history)

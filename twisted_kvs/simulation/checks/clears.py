@@ -76,10 +76,11 @@ class ClearChecks:
                 if flush.clear.key == write.key and after(write, flush.clear):
                     flush.settled_by.append(write)
             return
-        flush = Flush(write, clear.range, dict(clear.seen), clear.at_us)
+        flush = Flush(write, clear.range, dict(clear.seen))
         for tombstone in oracle.add_flush(flush):
             assert not is_internal(tombstone.key), f"{write} deletes {tombstone.key!r}"
             self._stability.on_version(tombstone)
+            self._facts.removed_at[tombstone.key] = self._facts.timeline.now
         if not clear.range.prefix:
             self._events["flushed"] += 1
             self._events["deleted"] += 1
@@ -108,10 +109,15 @@ class ClearChecks:
                 assert write.ts == applied.ts, f"{write} was made at {applied.ts}"
             if not (is_repeated or prefix_of(key)):
                 self._check_nothing_left(applied, accepted)
+        for name in applied.before:
+            if name not in flush.keys and not is_internal(name):
+                self._facts.removed_at[name] = self._facts.timeline.now
         for name in KEYS:
             if name in oracle.by_key and name in flush.keys:
                 with checking("merging"):
-                    self._crdts.on_flush(applied, oracle.write_of(flush.tombstone(name)))
+                    self._crdts.on_flush(
+                        applied, oracle.write_of(flush.tombstone(name))
+                    )
 
     def _check_nothing_left(self, applied: AppliedBatch, accepted: Accepted) -> None:
         """Check that database 0 has only the keys which later commands name."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from twisted_kvs.simulation.excuses.events import Timeline, Verdicts
 from twisted_kvs.simulation.model.oracle import Oracle
@@ -19,3 +19,5 @@ class Facts:
     timeline: Timeline
     events: Counter[str]
     verdicts: Verdicts
+    removed_at: dict[str, float] = field(default_factory=dict)
+    """When a node has last evicted or flushed each key."""

@@ -21,7 +21,7 @@ class IdChecks:
     """Remembers the ids that clients have got."""
 
     def __init__(self, facts: Facts, evicted: Mapping[str, float]) -> None:
-        """:param evicted: when any node has last evicted each key."""
+        """:param evicted: when any node has last evicted or flushed each key."""
         self._verdicts, self._evicted = facts.verdicts, evicted
         self._timeline = facts.timeline
         self._first_calls: dict[object, QueueCall] = {}

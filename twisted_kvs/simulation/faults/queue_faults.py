@@ -161,6 +161,7 @@ class QueueFaults:
             connection.hang_up()
         excuse = find(Cause, since=since)
         is_evicted = testbed.monitor.evictions.any_since(began, [key])
-        if not is_evicted and testbed.verdicts.judges("queues: cancelled", excuse):
+        is_removed = is_evicted or testbed.monitor.clears.count(since=began)
+        if not is_removed and testbed.verdicts.judges("queues: cancelled", excuse):
             with checking("queues"):
                 assert reply == [key.encode(), b"wanted"], f"a worker has got {reply}"

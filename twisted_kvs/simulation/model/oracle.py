@@ -18,7 +18,7 @@ from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
-from twisted_kvs.core.values import FREED, merges
+from twisted_kvs.core.values import EMPTIED, FREED, merges
 from twisted_kvs.core.versions import Outline, Version
 
 
@@ -66,8 +66,6 @@ class Flush:
     keys: Container[str]
     seen: VersionVector
     """The writes that it deletes."""
-    wall_us: int
-    """The time by which its node has told expired values from others."""
     settled_by: list[Write] = field(default_factory=list)
     """The settled clears that have replaced it."""
 
@@ -81,10 +79,10 @@ class Flush:
 
     def removes(self, write: Write, *, is_settled: bool) -> bool:
         """
-        Return whether a write is no sibling any more.  A CRDT without a value stays for
+        Return whether a write is no sibling any more.  An emptied CRDT stays for
         its history, until the clear is settled.
         """
-        is_empty = merges(write.value) and 0 < write.expires <= self.wall_us
+        is_empty = merges(write.value) and write.expires == EMPTIED
         return covered(write, self.seen) and (is_settled or not is_empty)
 
 

@@ -207,7 +207,10 @@ class MajorityClients(ScriptedClients):
         :param earlier: commands for the key, each with whether the reply fits it.
         """
         gap, missed = None, None
+        flushed_at = self._monitor.facts.removed_at.get(call.key, -math.inf)
         for other, fits in earlier:
+            if flushed_at >= min(other.sent, call.sent):
+                continue
             # Of two holders of a lock, either may have got it first.
             gap = self._gaps.between(min(other.sent, call.sent), call.sent)
             missed = missed if fits or gap else other

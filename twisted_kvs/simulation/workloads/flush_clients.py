@@ -24,6 +24,7 @@ from twisted_kvs.simulation.world.values import applied_values, durable_values
 
 from .clients import Clients
 from .crdt_clients import CrdtClients
+from .overlapping_steps import OverlappingSteps
 from .redis_races import RedisRaces
 
 _WRITES = (*["SET key value"] * 3, "MSET pairs", "EXPIRE key life", "DEL key")
@@ -39,6 +40,7 @@ class FlushClients:
     _clients: Clients
     _races: RedisRaces
     _crdts: CrdtClients
+    _overlaps: OverlappingSteps
 
     @operation
     def flush(self, node: int, waits: bool) -> None:
@@ -49,13 +51,23 @@ class FlushClients:
     def flush_between(self, node: int, draw: int, waits: bool) -> None:
         """A client writes, flushes and writes, mostly in one transaction."""
         rng = Random(draw)
-        commands = [*self._writes(rng), (rng.choices(FLUSHES, (6, 1))[0],), *self._writes(rng)]
+        commands = [
+            *self._writes(rng),
+            (rng.choices(FLUSHES, (6, 1))[0],),
+            *self._writes(rng),
+        ]
         if rng.random() < 0.1:
             commands += ("FLUSHDB",), *self._writes(rng)
         if rng.random() < 0.7:
             self._send(node, [RaceCall(tuple(commands), True)], waits=waits)
         else:
             self._send(node, [RaceCall((words,)) for words in commands], waits=waits)
+
+    @operation
+    def overlap_flush(self, draw: int) -> None:
+        """Long and short steps race with a flush."""
+        self._races.finish()
+        self._overlaps.overlap_with_flush(draw)
 
     def write(self, node: int, rng: Random) -> None:
         """Write some plain keys and CRDTs in one pipeline, and wait for the replies."""

@@ -81,8 +81,7 @@ class OverlappingSteps(ScriptedClients):
         self._begin(draw)
         self._conclude()
 
-    @operation
-    def overlap_flush(self, draw: int) -> None:
+    def overlap_with_flush(self, draw: int) -> None:
         """Like ``overlap_steps``, beside a flush, which may be in a long step."""
         self._begin(draw)
         commands: list[Words] = [("FLUSHDB", "SYNC")]
@@ -252,7 +251,9 @@ class OverlappingSteps(ScriptedClients):
             self._began, [*self._keys, self._lock]
         )
         flushes = sum(w[0] in FLUSHES for step in self._race for w in step.commands)
-        if testbed.monitor.clears.count(since=self._began - SETTLED_S) > flushes:
+        # A flush of another site may arrive late.
+        since = self._began - (SETTLED_S if self._cluster.sites else 0)
+        if testbed.monitor.clears.count(since=since) > flushes:
             return  # Another client has flushed.
         if is_evicted or (self._cluster.settings.redis_local and not self._is_majority):
             return

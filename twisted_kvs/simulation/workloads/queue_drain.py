@@ -70,7 +70,7 @@ class QueueDrain:
                 monitor.verdicts,
                 faults=monitor.faults,
                 log=monitor.jobs,
-                evicted_at=monitor.evictions.last_at,
+                evicted_at=monitor.facts.removed_at,
                 round_trip_s=trip_s,
                 sites=self.cluster.sites,
             ).check()

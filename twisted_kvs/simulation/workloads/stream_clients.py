@@ -106,6 +106,6 @@ class StreamClients(ScriptedClients):
             _remove(key, deletes=self.deletes[key]),
         ):
             yield call
-            is_evicted = key in self._testbed.monitor.evictions.last_at
+            is_evicted = key in self._testbed.monitor.facts.removed_at
             if call.error and not (call.error.startswith("BUSYGROUP") or is_evicted):
                 raise Violation("queues", f"an error in a healed cluster: {call}")

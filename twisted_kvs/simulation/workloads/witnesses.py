@@ -81,7 +81,7 @@ class Witnesses(ScriptedClients):
     def _is_unsettled(self, process: Process, key: str) -> bool:
         past = process.ports.redis.shared.session.past.payload
         settled = process.node.replica.durable.expand(past).vector
-        return key not in self._monitor.evictions.last_at and not any(
+        return key not in self._monitor.facts.removed_at and not any(
             covers(settled, one.dot) for one in self._monitor.oracle.by_key.get(key, ())
         )
 
