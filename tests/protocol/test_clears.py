@@ -7,6 +7,7 @@ cases of one node.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 
 from twisted.python.monkey import MonkeyPatcher
@@ -14,6 +15,8 @@ from twisted.python.monkey import MonkeyPatcher
 from tests.protocol.merging_case import MergingCase
 from twisted_kvs.core.keys.rows import is_clear
 from twisted_kvs.core.queries.feed import Feed, FeedPage
+from twisted_kvs.replication.compaction.store_pass import CompactionPasses
+from twisted_kvs.simulation.model.linearizability import LUA
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
 
 ALL, AWAY = (0, 1, 2), 2
@@ -120,6 +123,24 @@ class PlainValueTests(ClearCase):
         self.run_at(AWAY, "FLUSHDB", "SET new 3")
         self.assert_lasts(("MGET here there new", [None, None, b"3"]))
 
+    def test_clears_of_two_processes_stay_apart(self) -> None:
+        """The later one comes after the other, but need not have seen as much."""
+        self.hold_clears()
+        self.run_at(0, "FLUSHDB")
+        self.injector.restart(0)
+        self.cluster.advance(2)
+        self.hold_clears()
+        self.run_at(0, "FLUSHDB")
+        self.assertEqual(len(self.stored(1)), 4)
+
+    def test_loser_stays_hidden_without_compaction(self) -> None:
+        """No pass of compaction seals it before the clear is settled."""
+        self.cut_off()
+        self.patch(CompactionPasses, "may_run", False)
+        self.run_at(AWAY, "SET page lost")
+        self.run_at(0, "FLUSHDB")
+        self.assert_lasts(("GET page", None))
+
     def test_winner_keeps_its_etag(self) -> None:
         self.cut_off()
         self.run_at(0, "FLUSHDB")
@@ -158,6 +179,24 @@ class CrdtTests(ClearCase):
         self.run_at(0, "HSET hash old 1")
         self.cut_off()
         self.run_at(0, "DEL hash", "FLUSHDB", "FLUSHDB")
+        self.run_at(AWAY, "HSET hash new 2")
+        self.assert_lasts(("HKEYS hash", [b"new"]))
+
+    def test_evicted_hash_stays_deleted(self) -> None:
+        self.setUp(data_bytes_max=10**6, eviction_policy="allkeys-lru")
+        self.run_at(0, "HSET hash old 1")
+        self.cut_off()
+        self.node(0).eviction.evictions.evict({"hash": math.inf})
+        self.run_at(0, "FLUSHDB")
+        self.run_at(AWAY, "HSET hash new 2")
+        self.assert_lasts(("HKEYS hash", [b"new"]))
+
+    def test_evicted_hash_stays_deleted_del(self) -> None:
+        self.setUp(data_bytes_max=10**6, eviction_policy="allkeys-lru")
+        self.run_at(0, "HSET hash old 1")
+        self.cut_off()
+        self.node(0).eviction.evictions.evict({"hash": math.inf})
+        self.run_at(0, "DEL hash")
         self.run_at(AWAY, "HSET hash new 2")
         self.assert_lasts(("HKEYS hash", [b"new"]))
 
@@ -222,6 +261,52 @@ class RemovalTests(ClearCase):
         self.assert_lasts(("MGET a b", [None, None]))
 
 
+class MajorityTests(ClearCase):
+    """A clear spares the majority keys; a flush deletes them with a vote."""
+
+    def setUp(self, **tuned: object) -> None:
+        super().setUp(majority_keys=("major.*",))
+        self.cluster.advance(3)
+
+    def test_flush_deletes_them(self) -> None:
+        self.run_at(0, "SET major.lock 1", "SET page 1", "FLUSHDB")
+        self.assert_lasts(("MGET major.lock page", [None, None]))
+
+    def test_minority_deletes_none(self) -> None:
+        self.cut_off()
+        self.run_at(0, "SET major.lock 1")
+        self.run_at(AWAY, "FLUSHDB")
+        self.assert_lasts(("GET major.lock", b"1"))
+
+
+class LongStepTests(ClearCase):
+    """A step that runs across reactor turns sees all of a flush, or nothing."""
+
+    def test_flush_restarts_a_reader(self) -> None:
+        self.run_at(0, "MSET a 1 b 2")
+        line = self.connect(0)
+        slow = "EVAL_RO", LUA["slow"], 0, 0.5
+        for words in ("MULTI",), ("GET", "a"), slow, ("GET", "b"):
+            line.ask(*words)
+        line.send("EXEC")
+        self.cluster.advance(0.2)
+        self.run_at(0, "FLUSHDB")
+        self.assertIn(line.answer(limit_s=5), ([b"1", None, b"2"], [None] * 3))
+
+
+class LastReleaseTests(ClearCase):
+    """A member of the last release knows no clears."""
+
+    older = True
+
+    def test_flush_writes_no_clear(self) -> None:
+        self.injector.update(0)
+        self.cluster.advance(3)
+        self.run_at(0, "MSET a 1 b 2", "FLUSHDB")
+        self.assertFalse(self.has_clears())
+        self.assert_everywhere("MGET a b", [None, None])
+
+
 class FeedTests(ClearCase):
     """The feed does not list flushed keys; their readers begin anew."""
 
@@ -237,6 +322,14 @@ class FeedTests(ClearCase):
         self.assertTrue(self.read(early).reset)
         self.assert_lasts()
         self.assertEqual([self.read(one).reset for one in (early, late)], [False, True])
+
+    def test_reset_after_a_restart(self) -> None:
+        self.run_at(0, "SET page 1")
+        self.read(feed := Feed(""))
+        self.run_at(0, "FLUSHDB")
+        self.assert_lasts()
+        self.injector.restart(1)
+        self.assertTrue(self.read(feed).reset)
 
     def test_no_reset_for_another_database(self) -> None:
         self.read(feed := Feed("page"))

@@ -25,7 +25,7 @@ from tests.simulation.mutations.runner import (
 from twisted_kvs.simulation.histories import SETTINGS
 from twisted_kvs.simulation.testbed import OPERATIONS
 
-RULES = {f"R{number}" for number in range(1, 65)} | {"G2", "G5", "G8", "links"}
+RULES = {f"R{number}" for number in range(1, 66)} | {"G2", "G5", "G8", "links"}
 BEFORE_STATEMENT = tokenize.NEWLINE, tokenize.INDENT, tokenize.DEDENT
 
 

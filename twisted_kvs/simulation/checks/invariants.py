@@ -185,14 +185,18 @@ class Invariants:
         known = below(state.vv, state.cuts)
         stored = tuple(v for v in versions if not isinstance(v, ClearTombstone))
         derived = {v.dot for v in versions if isinstance(v, ClearTombstone)}
-        for write in self.oracle.by_key[key]:
-            if (flush := write.flush) and covered(write, known):
-                is_settled = flush.is_settled(known)
-                derived -= set() if is_settled else {write.dot}
-                for one in map(self.oracle.write_of, stored):
-                    assert not flush.removes(one, is_settled=is_settled), (
-                        f"the clear {write.dot} has left {one}"
-                    )
+        writes = self.oracle.by_key[key]
+        flushes = [w.flush for w in writes if w.flush and covered(w, known)]
+        unsettled = [one for one in flushes if not one.is_settled(known)]
+        derived -= {one.clear.dot for one in unsettled}
+        for flush in flushes:
+            # A process's next clear replaces its settled one, and again keeps the
+            # emptied CRDTs that a replica has not erased yet.
+            is_settled = all(one.clear.key != flush.clear.key for one in unsettled)
+            for one in map(self.oracle.write_of, stored):
+                assert not flush.removes(one, is_settled=is_settled), (
+                    f"the clear {flush.clear.dot} has left {one}"
+                )
         assert not derived, f"{key} has the tombstones of {derived} at VV {state.vv}"
         return stored
 
@@ -226,7 +230,9 @@ class Invariants:
                 assert is_replaced or is_compacted(write, writes, state.floor), (
                     f"VV {vv} covers {write}, which is missing"
                 )
-        return frozenset(write.dot for write in siblings if write.ts >= 0)
+        # Replicas erase the emptied CRDTs that a clear has seen at different times.
+        left = [one for one in siblings if not any(after(x, one) for x in flushed)]
+        return frozenset(write.dot for write in left if write.ts >= 0)
 
     def _check_value(self, version: Version, foreign: frozenset[str]) -> None:
         value = self.oracle.writes[version.dot].value

@@ -66,6 +66,8 @@ class UnseenChecks:
             for other in others:
                 if other.key != write.key or other.dot in self._oracle.unstored:
                     continue
+                if other.flush and other.flush.is_settled(seen):
+                    continue
                 is_replaced = covered(other, write.past)
                 assert is_replaced or not covered(other, had), (
                     f"{write} does not replace {other}, which {request.node.me} had"

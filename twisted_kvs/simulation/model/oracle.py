@@ -298,7 +298,7 @@ class Oracle:
     def named(self, key: str, vector: VersionVector) -> list[Write]:
         """Return the siblings that a payload names: unstored seals are ignored."""
         writes = [w for w in self.by_key.get(key, ()) if w.dot not in self.unstored]
-        return _not_replaced([w for w in writes if covered(w, vector)])
+        return _left_by_flushes([w for w in writes if covered(w, vector)], vector)
 
     def winner(
         self, key: str, vector: VersionVector, *, seals: bool = True
