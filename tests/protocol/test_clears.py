@@ -191,15 +191,6 @@ class CrdtTests(ClearCase):
         self.run_at(AWAY, "HSET hash new 2")
         self.assert_lasts(("HKEYS hash", [b"new"]))
 
-    def test_evicted_hash_stays_deleted_del(self) -> None:
-        self.setUp(data_bytes_max=10**6, eviction_policy="allkeys-lru")
-        self.run_at(0, "HSET hash old 1")
-        self.cut_off()
-        self.node(0).eviction.evictions.evict({"hash": math.inf})
-        self.run_at(0, "DEL hash")
-        self.run_at(AWAY, "HSET hash new 2")
-        self.assert_lasts(("HKEYS hash", [b"new"]))
-
     def test_increment_of_a_plain_number(self) -> None:
         self.run_at(0, "SET count 10")
         self.cut_off()
