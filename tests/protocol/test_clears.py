@@ -88,7 +88,7 @@ class PlainValueTests(ClearCase):
         self.injector.skew(1, -3600)
         resume = self.hold_clears()
         self.run_at(0, "SET page old", "FLUSHDB")
-        self.run_at(1, "SET page new")
+        self.client().put(self.names[1], "page", "new")
         self.cluster.advance(5)
         self.assert_everywhere("GET page", b"new")
         resume()
@@ -229,6 +229,7 @@ class RemovalTests(ClearCase):
         self.assertLess({"a", "b"}, self.stored(1))
         self.assert_everywhere("MGET a b", [None, None])
         self.assert_everywhere("DBSIZE", 0)
+        self.assertFalse(self.node(1).replication.peer_vectors.hash_mismatches)
         resume()
         self.assert_lasts(("DBSIZE", 0))
 

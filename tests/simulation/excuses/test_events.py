@@ -303,6 +303,7 @@ class CountTests(ExcuseCase):
         far.step(("take_ids", 0))
         far.step(("use_functions", 0, 1))
         far.step(("empty_from_both_sides", 0))
+        far.step(("flush", 0, True))
         far.step(("use_majority_keys", 0))
         counts = simulation.testbed.verdicts.counts + far.testbed.verdicts.counts
         linked = play(
