@@ -17,6 +17,7 @@ from twisted_kvs.core.keys.rows import is_clear
 from twisted_kvs.core.queries.feed import Feed, FeedPage
 from twisted_kvs.replication.compaction.store_pass import CompactionPasses
 from twisted_kvs.simulation.model.linearizability import LUA
+from twisted_kvs.simulation.world import disk as simulated_disk
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
 
 ALL, AWAY = (0, 1, 2), 2
@@ -232,6 +233,21 @@ class RemovalTests(ClearCase):
         self.assertFalse(self.node(1).replication.peer_vectors.hash_mismatches)
         resume()
         self.assert_lasts(("DBSIZE", 0))
+
+    def test_read_while_the_clear_and_its_erasure_are_committed(self) -> None:
+        """The store has dropped the value before the node publishes the commit."""
+        value, node = "v" * 200, self.node(0)
+        self.run_at(0, f"SET page {value}")
+        self.cluster.advance(5)
+        self.injector.slow(0, 200)
+        for command in ("SET", "other", 1), ("FLUSHDB",):
+            self.connect(0).send(*command)
+            self.cluster.advance(0.005)
+        node.replication.compactor.clears.erase_slice()
+        disk = self.cluster.disks[node.me]
+        self.patch(simulated_disk, "EARLY_EVERY", 1)
+        self.cluster.advance(1, until=lambda: not disk.versions("page"))
+        self.assertIn(self.client().get(node.me, "page"), (value, None))
 
     def test_restart_before_the_keys_are_erased(self) -> None:
         self.run_at(0, "MSET a 1 b 2")

@@ -101,7 +101,8 @@ class ClearChecks:
         self._verdicts.count("clears")
         with checking("clears"):
             assert not covered(write, flush.seen), f"{write} deletes its own batch"
-            known = applied.process.node.replica.applied.clock, applied.vv, write.past
+            state = applied.process.node.replica.applied
+            known = state.clock, state.vv, state.expand(accepted.request.payload).vector
             assert leq(flush.seen, joined(*known)), f"{write} deletes {flush.seen}"
             if not is_repeated:
                 left = [one for one in had if not covered(one, flush.seen)]

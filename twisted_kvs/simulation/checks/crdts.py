@@ -547,11 +547,13 @@ class CrdtChecks:
         missing = [other for other in in_pasts if other not in known]
         evictions = [one for one in (*known, *missing) if one.is_eviction]
         evicted_removals, revived = self._revived(known, siblings)
+        # A clear also removes what its node lacked, and a later eviction has not seen.
+        flushed = [e for one in known if one.write.flush for e in one.unsure]
         known, missing = not_evicted(known, evictions), not_evicted(missing, evictions)
         included, left_out = self._split_siblings(siblings)
         left_out = left_out.union(*[one.left_out for one in (*known, *missing)])
         known = [one for one in known if one in included or one not in left_out]
-        live, removed, unsure = set[Effect](), set[Effect](), set[Effect]()
+        live, removed, unsure = set[Effect](), set[Effect](), set(flushed)
         for model in known:
             live |= model.added
             removed |= model.removed
