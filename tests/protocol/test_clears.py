@@ -239,15 +239,19 @@ class RemovalTests(ClearCase):
         value, node = "v" * 200, self.node(0)
         self.run_at(0, f"SET page {value}")
         self.cluster.advance(5)
-        self.injector.slow(0, 200)
-        for command in ("SET", "other", 1), ("FLUSHDB",):
-            self.connect(0).send(*command)
-            self.cluster.advance(0.005)
+        disk, clears = self.cluster.disks[node.me], node.replica.antichains.clears
+        disk.is_stalled = True
+        self.connect(0).send("SET", "other", 1)
+        self.cluster.advance(0.02)
+        self.connect(0).send("FLUSHDB")
+        self.assertTrue(self.cluster.advance(0.2, until=lambda: bool(clears.applied)))
         node.replication.compactor.clears.erase_slice()
-        disk = self.cluster.disks[node.me]
         self.patch(simulated_disk, "EARLY_EVERY", 1)
-        self.cluster.advance(1, until=lambda: not disk.versions("page"))
+        disk.finish_commit()
+        self.cluster.advance(0.01)
         self.assertIn(self.client().get(node.me, "page"), (value, None))
+        disk.is_stalled = False
+        self.assert_lasts(("GET page", None))
 
     def test_restart_before_the_keys_are_erased(self) -> None:
         self.run_at(0, "MSET a 1 b 2")
