@@ -19,7 +19,7 @@ from twisted_kvs.replication.compaction.store_pass import CompactionPasses
 from twisted_kvs.simulation.model.linearizability import LUA
 from twisted_kvs.simulation.world import disk as simulated_disk
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
-from twisted_kvs.storage.sqlite.tables import memtable
+from twisted_kvs.storage.sqlite import writing
 
 ALL, AWAY = (0, 1, 2), 2
 """The indexes of all nodes, and of the one that ``cut_off`` isolates."""
@@ -237,6 +237,7 @@ class RemovalTests(ClearCase):
 
     def test_read_while_the_clear_and_its_erasure_are_committed(self) -> None:
         """The store has dropped the value before the node publishes the commit."""
+        self.patch(writing, "SMALL_ROWS", 0)  # No commit goes into the log.
         value, node = "v" * 200, self.node(1)
         self.run_at(0, f"SET page {value}")
         self.cluster.advance(5)
@@ -248,7 +249,6 @@ class RemovalTests(ClearCase):
         self.connect(0).send("FLUSHDB")
         self.assertTrue(self.cluster.advance(0.2, until=lambda: bool(clears.applied)))
         node.replication.compactor.clears.erase_slice()
-        self.patch(memtable, "SMALL_ROWS", 1)
         self.patch(simulated_disk, "EARLY_EVERY", 1)
         disk.finish_commit()
         self.cluster.advance(0.01)
