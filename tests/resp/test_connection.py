@@ -225,10 +225,7 @@ class LimitTests(OneNodeCase):
         self.assertEqual(self.ask("EXISTS", "b"), 0)
         parts = ["SELECT 1", "FLUSHDB", "SELECT 0", "GET a"] * 40
         self.assert_replies(("MULTI", "OK"), *[(one, "QUEUED") for one in parts])
-        replies = self.ask("EXEC")
-        assert isinstance(replies, list)
-        self.assertEqual(replies[3], b"x" * 1000)
-        self.assert_refused(replies[-1], "the limit for what one")
+        self.assert_refused(self.ask("EXEC"), "the limit for what one")
 
     def test_reports_in_a_transaction(self) -> None:
         """The replies of reports in a transaction have a limit, too."""
