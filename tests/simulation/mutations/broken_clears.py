@@ -10,9 +10,8 @@ _REMOVAL = "tests.protocol.test_clears.RemovalTests."
 _FEED = "tests.protocol.test_clears.FeedTests."
 _IS_UNSEEN = "if one.counter > self.seen.get(one.actor, 0):"
 _IS_DUE = "state.scans[one.version.dot].first is None and leq(one.upto, stable)"
-_HAS_ITEMS = "if any(merges(one.value) and not one.is_over(0) for one in siblings):"
+_HAS_ITEMS = "            return merges(one.value)\n"
 _ADDS_NONE = "if self.is_settled or any(map(self.precedes, written)):"
-_TS = "ts = self.version.ts if not kept or self._may_decide(written) else SEAL_TS"
 _FLUSH = "put node=n0; advance milliseconds=50; flush node=n0 waits=True"
 
 MUTATIONS = (
@@ -69,14 +68,22 @@ MUTATIONS = (
     Mutation(
         "R65",
         "the tombstone of a clear changes the ETag of a concurrent winner",
-        _TS,
-        "ts = self.version.ts",
+        "self._may_decide(written) and not self",
+        "not self",
         f"{_PLAIN}test_winner_keeps_its_etag",
     ),
     Mutation(
         "R65",
+        "a clear beats a majority key of which its node had not heard",
+        " and not self.is_protected(key)",
+        "",
+        "tests.resp.test_flushes.MajorityTests."
+        "test_prefix_that_only_the_majority_has_found",
+    ),
+    Mutation(
+        "R65",
         "a flush writes no tombstones for CRDTs",
-        _HAS_ITEMS,
+        "if any(map(self._may_return, context.state.siblings(key))):",
         "if False:",
         f"{_CRDTS}test_only_new_items_stay",
     ),
@@ -84,22 +91,30 @@ MUTATIONS = (
         "R65",
         "a flush writes no tombstone for an expired CRDT",
         _HAS_ITEMS,
-        _HAS_ITEMS.replace("is_over(0)", "is_over(self.wall_us)"),
+        _HAS_ITEMS.replace(")", ") and not one.is_over(self.wall_us)"),
         f"{_CRDTS}test_renewal_brings_no_expired_hash_back",
     ),
     Mutation(
         "R65",
+        "a flush writes no tombstone for an evicted CRDT",
+        "return has_deferred_delete(self._values.load(one).value)",
+        "return False",
+        f"{_CRDTS}test_evicted_hash_stays_deleted",
+    ),
+    Mutation(
+        "R65",
         "a flush leaves the keys under spared prefixes",
-        "if context.writes.is_for_site else keys.spared:",
-        "if context.writes.is_for_site else ():",
+        "rules.has_bare_majority else keys.spared:",
+        "rules.has_bare_majority else ():",
         "tests.protocol.test_clears.MajorityTests.test_flush_deletes_them",
     ),
     Mutation(
         "R65",
         "a clear does not spare majority keys",
-        "names = fixed_beginnings(self._majority_patterns, database)",
+        "names = [*filter(None, fixed_beginnings(self._majority_patterns, database))]",
         "names = []",
         "tests.protocol.test_clears.MajorityTests.test_minority_deletes_none",
+        also=((" and not self.is_protected(key)", ""),),
     ),
     Mutation(
         "R65",

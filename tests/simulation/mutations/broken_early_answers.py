@@ -99,7 +99,7 @@ MUTATIONS = (
     Mutation(
         "R55",
         "a read beside a late commit misses an early write",
-        "if key in changed or antichains.is_changing_all:",
+        "if key in changed or antichains.is_changing_all or antichains.is_pending(key):",
         "if False:",
         "tests.resp.test_early_pops.SlowDiskTests.test_reads",
     ),

@@ -36,8 +36,8 @@ MUTATIONS = (
     Mutation(
         "R61",
         "a split gives the catalog to one group",
-        "elif key == CATALOG:",
-        "elif False:",
+        "elif key == CATALOG or is_clear(key):",
+        "elif is_clear(key):",
         "tests.storage.sqlite.test_split_copy.SharedKeyTests.test_catalog",
     ),
     Mutation(

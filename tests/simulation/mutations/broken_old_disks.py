@@ -13,8 +13,8 @@ MUTATIONS = (
     Mutation(
         "R10",
         "a node notes no origin",
-        "return replica.put_dated(writes) if writes else []",
-        "return []",
+        "writes.append(((name, value, EMPTIED), origin.ts, ()))",
+        "pass",
         History("change_in_old_backup node=n0", k=4),
     ),
     Mutation(

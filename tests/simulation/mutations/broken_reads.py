@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.simulation.mutations.mutation import History, Mutation
 
-_BELOW_HORIZON = "not leq(durable.horizon, since.done))"
+_BELOW_HORIZON = "leq(durable.horizon, since.done) and not is_flushed"
 
 MUTATIONS = (
     Mutation(
@@ -171,7 +171,7 @@ MUTATIONS = (
         "R26",
         "a reader below the horizon continues without a reset",
         _BELOW_HORIZON,
-        "False)",
+        "not is_flushed",
         History(
             "batch node=n0; advance milliseconds=200; "
             "watch reader=2 node=n0 waits=True; advance milliseconds=1; "

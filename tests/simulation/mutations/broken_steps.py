@@ -90,7 +90,7 @@ MUTATIONS = (
     Mutation(
         "R57",
         "WATCH misses that a key was created and deleted",
-        "[dot for dot in dots if etag([dot]) not in writes]",
+        "[dot for dot in self._writes_of(key) if etag([dot]) not in writes]",
         "[]",
         "tests.resp.test_order.HealthyTests.test_watch_of_an_absent_key",
     ),
@@ -146,8 +146,8 @@ MUTATIONS = (
     Mutation(
         "R57",
         "WATCH misses the seals of a stage",
-        " or stage.seals_keys:",
-        ":",
+        " or stage.seals_keys or ",
+        " or ",
         "tests.resp.test_watched_absence.WatchedAbsenceTests.test_replica_that_was_away",
     ),
     Mutation(

@@ -1,7 +1,7 @@
 """
 Checks that a flush acts like a DEL of each key of its range, at one instant.
 
-A flush writes a *clear*, one version for the whole range.  ``model/oracle.py`` derives
+A flush writes a clear, one version for the whole range.  ``model/oracle.py`` derives
 a tombstone for each key from it, so that all other checkers judge a flush like those
 deletes.  This module adds the following:
 
@@ -76,7 +76,9 @@ class ClearChecks:
                 if flush.clear.key == write.key and after(write, flush.clear):
                     flush.settled_by.append(write)
             return
-        flush = Flush(write, clear.range, dict(clear.seen))
+        flush = Flush(
+            write, clear.range.__contains__, self._is_protected, dict(clear.seen)
+        )
         for tombstone in oracle.add_flush(flush):
             assert not is_internal(tombstone.key), f"{write} deletes {tombstone.key!r}"
             self._stability.on_version(tombstone)
@@ -85,6 +87,10 @@ class ClearChecks:
             self._events["flushed"] += 1
             self._events["deleted"] += 1
             self._flushed_at.append(self._facts.timeline.now)
+
+    def _is_protected(self, key: str) -> bool:
+        processes = self._cluster.processes
+        return any(one.node.runtime.key_rules.is_spared(key) for one in processes)
 
     def on_flush(self, applied: AppliedBatch, key: str, accepted: Accepted) -> None:
         """Check the clear that a request has just written under a key."""
@@ -95,7 +101,7 @@ class ClearChecks:
             one
             for one in oracle.writes.values()
             if covered(one, applied.vv) and not covered(write, one.past)
-            if one is not write and one.key in flush.keys
+            if one is not write and flush.has_key(one.key)
         ]
         is_repeated = accepted.request.options.attempt.repeat is not None
         self._verdicts.count("clears")
@@ -110,11 +116,12 @@ class ClearChecks:
                 assert write.ts == applied.ts, f"{write} was made at {applied.ts}"
             if not (is_repeated or prefix_of(key)):
                 self._check_nothing_left(applied, accepted)
+        # The flush has deleted the spared keys one by one.
         for name in applied.before:
-            if name not in flush.keys and not is_internal(name):
+            if not (flush.has_key(name) or is_internal(name)):
                 self._facts.removed_at[name] = self._facts.timeline.now
         for name in KEYS:
-            if name in oracle.by_key and name in flush.keys:
+            if name in oracle.by_key and flush.has_key(name):
                 with checking("merging"):
                     self._crdts.on_flush(
                         applied, oracle.write_of(flush.tombstone(name))

@@ -5,7 +5,7 @@ It uses plain tuples and dicts, and only the formats of the core, so that a mist
 the core is not repeated here.  The tests compare it with an even simpler definition.
 
 A flush is one write, a clear, but means a DEL of each key of its range at one instant.
-So each such key has a *derived* tombstone here, with the dot and the timestamp of the
+So each such key has a derived tombstone here, with the dot and the timestamp of the
 clear.  That includes the keys that are first written later.
 
 Rules: R1, identity; R3, write; R9, delete; R21, batches; R28, lost writes;
@@ -63,7 +63,10 @@ class Flush:
     """The oracle's record of one clear."""
 
     clear: Write
-    keys: Container[str]
+    has_key: Callable[[str], bool]
+    protects: Callable[[str], bool]
+    """Whether it deletes only the writes of a key that it has seen: a majority has
+    confirmed the others, or a link owns them."""
     seen: VersionVector
     """The writes that it deletes."""
     settled_by: list[Write] = field(default_factory=list)
@@ -176,6 +179,7 @@ def _left_by_flushes(known: Sequence[Write], settled: VersionVector) -> list[Wri
         tombstone
         for tombstone, flush in flushes.items()
         if not (flush.is_settled(settled) or any(after(w, tombstone) for w in later))
+        if not (left and flush.protects(tombstone.key))
     ]
 
 
@@ -238,14 +242,14 @@ class Oracle:
         if merges(write.value):
             self.crdt_keys.add(write.key)
         if write.key not in self.by_key:
-            flushes = [one for one in self.flushes.values() if write.key in one.keys]
+            flushes = [one for one in self.flushes.values() if one.has_key(write.key)]
             self.by_key[write.key] = [one.tombstone(write.key) for one in flushes]
         self.by_key[write.key].append(write)
 
     def add_flush(self, flush: Flush) -> list[Write]:
         """Record what a minted clear deletes; return its derived tombstones."""
         self.flushes[flush.clear.dot] = flush
-        tombstones = [flush.tombstone(key) for key in self.by_key if key in flush.keys]
+        tombstones = [flush.tombstone(key) for key in self.by_key if flush.has_key(key)]
         for tombstone in tombstones:
             self.by_key[tombstone.key].append(tombstone)
         return tombstones

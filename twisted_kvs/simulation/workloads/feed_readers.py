@@ -188,7 +188,7 @@ class Readers:
             return
         for flush in self._oracle.flushes.values():
             is_new = covered(flush.clear, durable.vv) > covered(flush.clear, since.done)
-            if is_new and f"{prefix}k" in flush.keys:
+            if is_new and flush.has_key(f"{prefix}k"):
                 self._events["feed reset: flushed"] += 1
                 return
         assert self._lost_graves.excuse_reset(node.me, since.done), (
