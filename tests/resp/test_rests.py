@@ -13,7 +13,7 @@ from tests.selection import slow
 from twisted_kvs.commands import steps
 from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.keyspace.receipts import MustLeaveSite
-from twisted_kvs.commands.meter import RunLong
+from twisted_kvs.commands.meter import REQUEST_US, RunLong
 from twisted_kvs.core.errors import CapReached, Overloaded
 from twisted_kvs.core.messages.requests import Step
 from twisted_kvs.core.pages.tree import NotReady
@@ -91,6 +91,23 @@ class RestTests(FailoverCase):
             found = self.after_heal("MGET a b")
             self.assertEqual(found, [[b"1", b"1"]], (reason, is_shared))
             self.assertEqual((added, fields), (1, 1))
+            for reply in a, b:
+                self.assert_refused(reply, "UNKNOWN")
+
+    def test_transactions(self) -> None:
+        """Each transaction of a pipeline counts once; one that may run twice runs."""
+        commands = "INCR a", "SET k 1", "INCR b", "SADD s x"
+        for work_us in REQUEST_US, -1:
+            self.begin()
+            [line] = self.lose_answer(
+                [word for one in commands for word in ("MULTI", one, "DEL d", "EXEC")]
+            )
+            limit = self.patch(steps, "REQUEST_US", work_us)
+            self.cluster.advance(7)
+            limit.restore()
+            a, written, b, added = line.received()[3::4]
+            self.assertEqual(self.after_heal("MGET a b k"), [[b"1"] * 3])
+            self.assertEqual((written, added), (["OK", 0], [1, 0]))
             for reply in a, b:
                 self.assert_refused(reply, "UNKNOWN")
 
