@@ -99,8 +99,8 @@ MUTATIONS = (
     Mutation(
         "R55",
         "a read beside a late commit misses an early write",
-        "if key in changed or antichains.is_changing_all or antichains.is_pending(key):",
-        "if False:",
+        "key in changed or antichains.is_changing_all or antichains.is_pending(key)",
+        "False",
         "tests.resp.test_early_pops.SlowDiskTests.test_reads",
     ),
     Mutation(
