@@ -19,7 +19,7 @@ class OracleTests(SynchronousTestCase):
         self.oracle = Oracle()
         self.oracle.mint(Write(A, 1, "old", b"1", 30, {}))
         self.oracle.mint(clear := Write(A, 2, "clear", b"", 20, {A: 1}))
-        self.oracle.add_flush(Flush(clear, "clear".__ne__, lambda _: False, {A: 1}))
+        self.oracle.add_flush(Flush(clear, "clear".__ne__, {A: 1}))
 
     def test_seen_value_is_gone_whatever_its_timestamp(self) -> None:
         self.assertIsNotNone(self.oracle.winner("old", {A: 1}))

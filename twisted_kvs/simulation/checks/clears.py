@@ -60,6 +60,7 @@ class ClearChecks:
     def __attrs_post_init__(self) -> None:
         self._cluster, self._oracle = self._facts.cluster, self._facts.oracle
         self._verdicts, self._events = self._facts.verdicts, self._facts.events
+        self._oracle.is_protected = self._is_protected
         self._flushed_at: list[float] = []
 
     def count(self, *, since: float) -> int:
@@ -76,9 +77,7 @@ class ClearChecks:
                 if flush.clear.key == write.key and after(write, flush.clear):
                     flush.settled_by.append(write)
             return
-        flush = Flush(
-            write, clear.range.__contains__, self._is_protected, dict(clear.seen)
-        )
+        flush = Flush(write, clear.range.__contains__, dict(clear.seen))
         for tombstone in oracle.add_flush(flush):
             assert not is_internal(tombstone.key), f"{write} deletes {tombstone.key!r}"
             self._stability.on_version(tombstone)

@@ -64,9 +64,6 @@ class Flush:
 
     clear: Write
     has_key: Callable[[str], bool]
-    protects: Callable[[str], bool]
-    """Whether it deletes only the writes of a key that it has seen: a majority has
-    confirmed the others, or a link owns them."""
     seen: VersionVector
     """The writes that it deletes."""
     settled_by: list[Write] = field(default_factory=list)
@@ -162,11 +159,14 @@ def _not_replaced(writes: Sequence[Write]) -> list[Write]:
     return [w for w in writes if not any(after(x, w) for x in reversed(writes))]
 
 
-def _left_by_flushes(known: Sequence[Write], settled: VersionVector) -> list[Write]:
+def _left_by_flushes(
+    known: Sequence[Write], settled: VersionVector, *, is_protected: bool = False
+) -> list[Write]:
     """
     Return the siblings among the writes of a key, which include derived tombstones.
 
     :param settled: covers the settled clears that count.
+    :param is_protected: whether concurrent writes win against flushes.
     """
     flushes = {w: w.flush for w in known if w.flush}
     left = _not_replaced([w for w in known if not w.flush])
@@ -179,7 +179,7 @@ def _left_by_flushes(known: Sequence[Write], settled: VersionVector) -> list[Wri
         tombstone
         for tombstone, flush in flushes.items()
         if not (flush.is_settled(settled) or any(after(w, tombstone) for w in later))
-        if not (left and flush.protects(tombstone.key))
+        if not (left and is_protected)
     ]
 
 
@@ -211,6 +211,9 @@ class Oracle:
         self.crdt_keys: set[str] = set()
         """The keys that hold CRDTs.  Their values follow from their commands, not from
         timestamps: see ``checks/crdts.py``."""
+        self.is_protected: Callable[[str], bool] = lambda key: False
+        """Returns whether a flush deletes only the writes of a key that it has seen: a
+        majority has confirmed the others, or a link owns them."""
         self.latest_us: Callable[[], int] = lambda: 0
         """Returns the latest time that the wall clock of any node has ever shown."""
         self.expired_us: Callable[[], int] = lambda: 0
@@ -296,7 +299,8 @@ class Oracle:
             if seals or (w.ts >= 0 and w.dot not in self.evictions)
         ]
         if self.flushes:
-            return _left_by_flushes(known, vector if seals else {})
+            settled = vector if seals else {}
+            return _left_by_flushes(known, settled, is_protected=self.is_protected(key))
         return _not_replaced(known)
 
     def named(self, key: str, vector: VersionVector) -> list[Write]:
