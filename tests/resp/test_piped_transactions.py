@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 
 from tests.selection import slow
@@ -208,6 +209,15 @@ class ClusterTests(PipingCase):
             before = self.node(0).committer.commits
             self.assertEqual(self.pipe(line, text), [[1, 1], b"1", [b"1", 0]] * 20)
             self.assertEqual(self.node(0).committer.commits - before, 1)
+
+    def test_messages_travel_at_the_same_time(self) -> None:
+        [line, listener, _] = self.begin()
+        listener.ask("SUBSCRIBE", "news")
+        self.cluster.advance(1)
+        network = self.cluster.network
+        network.faults = replace(network.faults, delay_s=(0.02, 0.02))
+        replies = self.pipe(line, "[INCR a; PUBLISH news x]" * 100, 1)
+        self.assertEqual(replies, [[n + 1, 1] for n in range(100)])
 
     def test_a_long_transaction_fails_alone(self) -> None:
         for line in self.begin(long_step_s=2):

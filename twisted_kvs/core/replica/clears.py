@@ -129,6 +129,10 @@ class Clears:
         """What a reader of any range of keys depends on."""
         return join({}, *[one.upto for one in self.durable])
 
+    def has_seen_more(self, vv: VersionVector) -> bool:
+        """Return whether a peer may have erased writes that a vector does not cover."""
+        return not all(leq(one.seen, vv) for one in self.applied)
+
     def has_flushed(self, prefixes: Iterable[str], done: VersionVector) -> bool:
         """Return whether a flush above ``done`` may have removed keys with a prefix."""
         return any(
