@@ -4,7 +4,7 @@ Lets ``FLUSHDB`` delete a million keys atomically, with one write: a range tombs
 With a tombstone for each key, ``cache.clear()`` takes longer than its client waits, and
 other clients see half a cache meanwhile.  So the flush writes one version, a *clear*,
 under an internal key.  It names a range of keys, and the writes that its node had
-*seen*.  A replica that stores the clear shows none of those, and erases them later.
+seen.  A replica that stores the clear shows none of those, and erases them later.
 
 To remove what was seen is not enough.  In a partition::
 
@@ -17,7 +17,7 @@ each key of the range also shows the tombstone that ``DEL`` would have written, 
 dot and the timestamp of the clear.  That tombstone is derived, and never stored.
 
 Once every member has the clear, no concurrent write can arrive.  One replica then
-writes the outcome of the few keys that had one, and replaces the clear by a *settled*
+writes the outcome of the few keys that had one, and replaces the clear by a settled
 clear, which derives no tombstones.  Each replica drops that when it has erased what the
 clear removes (``replication/compaction/clear_sweeper.py``).
 
