@@ -10,6 +10,7 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.eviction.capped import VALUE, CappedCase
+from tests.memory_limits import patch_limits
 from tests.requests.tracing import traced
 from tests.selection import slow
 from twisted_kvs.commands import meter
@@ -20,6 +21,7 @@ from twisted_kvs.core.crdt.contents import Content, ValueKind, pack_content
 from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.requests import door
+from twisted_kvs.requests.store_reads.query_reads import QueryReads
 from twisted_kvs.simulation.world.redis_client import (
     SimulatedRedisClient,
     encode_command,
@@ -27,7 +29,7 @@ from twisted_kvs.simulation.world.redis_client import (
 
 from .early_case import EarlyCase
 from .pages_case import TINY, WHOLE, PagesCase, comparable, draw_command
-from .redis_case import RedisCase
+from .redis_case import OneNodeCase, RedisCase
 
 FIELDS = [word for n in range(20) for word in (f"f{n}", n)]
 SECRET = b"s" * 32
@@ -249,3 +251,34 @@ class CapTests(CappedCase):
         added, removed = piped(self, self.connect(), "HSET h c 3; HDEL h a")
         self.assert_refused(added, "OOM")
         self.assertEqual(removed, 1)
+
+
+class SharedReadTests(OneNodeCase):
+    """The reads of a pipeline run in one keyspace."""
+
+    def read(self, commands: str) -> list[object]:
+        """Return the replies to a pipeline."""
+        self.line.write(commands.replace(";", "\r\n").encode())
+        self.cluster.advance(0.5)
+        return self.line.received()
+
+    def test_long_value_is_not_loaded_for_each_read(self) -> None:
+        self.ask("SETBIT", "bits", 800_000, 1)
+        values, loads = self.node(0).replica.antichains.values, list[object]()
+
+        def load(_: QueryReads, outline: Any) -> object:
+            loads.append(outline)
+            return values.load(outline)
+
+        self.patch(QueryReads, "load", load)
+        self.assertEqual(self.read("GETBIT bits 800000;" * 20), [1] * 20)
+        self.assertEqual(len(loads), 2)
+
+    def test_failure_concerns_only_its_read(self) -> None:
+        patch_limits(self, reply_bytes=2000)
+        self.ask("HSET", "h", "f", "v")
+        self.ask("HSET", "big", "f", "x" * 3000)
+        replies = self.read("HLEN h;" * 4 + "HGETALL big;SCARD h;" + "HGET h f;" * 4)
+        self.assert_refused(replies.pop(4), "the limit for what one")
+        self.assert_refused(replies.pop(4), "WRONGTYPE")
+        self.assertEqual(replies, [1] * 4 + [b"v"] * 4)

@@ -103,8 +103,11 @@ class SealedKeys:
     def add(self, key: str, siblings: Outlines, seal: Version | None = None) -> None:
         """Record that a seal, or else a clear, replaces the siblings of a key."""
         # A replica that was away may get a seal without the write that it replaces.
-        dots = (seal.dot,) if seal and not siblings else tuple(competing(siblings))
-        if not dots:
+        if seal and not siblings:
+            dots: tuple[Dot, ...] = (seal.dot,)
+        elif len(siblings) == 1 and siblings[0].ts >= 0 and not siblings[0].evicted:
+            dots = ((siblings[0].actor, siblings[0].counter),)  # Nearly every key.
+        elif not (dots := tuple(competing(siblings))):
             return
         self._young[key] = dots
         for actor, counter in dots:
