@@ -236,6 +236,8 @@ class LongStep(Slices):
             self._steps.all_running.remove(self)
             snapshots.remove(self.snapshot)
             self.snapshot.release()
+            # Each meter refers to this step, and the garbage collector skips meters.
+            self._meters = []
             self._lua.take_back()
             for waiter in self.end_waiters:
                 waiter.callback(None)

@@ -53,7 +53,9 @@ UNDISTURBED = frozenset(
     }
 )
 """The operations whose clients do not expect a restart; splits wait for their end."""
-UNDIVIDED = frozenset({"rejoin_with_empty_disk", "remove_all_replicas"})
+UNDIVIDED = frozenset(
+    {"rejoin_with_empty_disk", "remove_all_replicas", "remove_replicas"}
+)
 """The scenarios that check the state after a healed partition.  For these, all machines
 must have the same number of groups, or they cannot reach each other."""
 
