@@ -217,7 +217,7 @@ class Summarizer:
         if summary and self._runtime.wall_us() - summary.used_us < LARGE_KEPT_US:
             return False
         # Pages are about half full, so this is half of their number.
-        half = max(paging.count // size.items, paging.size // size.size)
+        half = max(paging.count // (size.items or 1), paging.size // size.size)
         written = len(self._written.get(key, ())), self._written_before.get(key, 0)
         return max(written) >= half
 
