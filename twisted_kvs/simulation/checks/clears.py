@@ -29,7 +29,7 @@ from twisted_kvs.core.keys.rows import is_clear, is_internal
 from twisted_kvs.core.versions import Antichain, Version, visible
 from twisted_kvs.node import Node
 from twisted_kvs.requests.accepted import Accepted
-from twisted_kvs.simulation.model.oracle import Flush, after, covered, joined
+from twisted_kvs.simulation.model.oracle import Flush, Write, after, covered, joined
 from twisted_kvs.simulation.violation import checking
 from twisted_kvs.simulation.world.cluster import Process
 from twisted_kvs.simulation.world.values import applied_values, durable_values
@@ -62,6 +62,8 @@ class ClearChecks:
         self._verdicts, self._events = self._facts.verdicts, self._facts.events
         self._oracle.is_protected = self._is_protected
         self._flushed_at: list[float] = []
+        self._uncommitted: list[tuple[Process, Write, str]] = []
+        """The spared keys that flushes have deleted, until reads show that."""
 
     def count(self, *, since: float) -> int:
         """Return how often nodes have flushed the keys of the clients since a time."""
@@ -119,6 +121,7 @@ class ClearChecks:
         for name in applied.before:
             if not (flush.has_key(name) or is_internal(name)):
                 self._facts.removed_at[name] = self._facts.timeline.now
+                self._uncommitted.append((applied.process, write, name))
         for name in KEYS:
             if name in oracle.by_key and flush.has_key(name):
                 with checking("merging"):
@@ -148,6 +151,15 @@ class ClearChecks:
 
     def on_time_step(self, changed: Sequence[Process]) -> None:
         """Check the plain values of the replicas that have changed."""
+        for _, _, name in self._uncommitted:
+            self._facts.removed_at[name] = self._facts.timeline.now
+        self._uncommitted = [
+            (process, write, name)
+            for process, write, name in self._uncommitted
+            if process in self._cluster.processes
+            if covered(write, process.node.replica.applied.vv)
+            if not covered(write, process.node.replica.durable.vv)
+        ]
         for process in changed if self._oracle.flushes else ():
             node = process.node
             keys = set(self._keys_of(process)) - self._oracle.crdt_keys

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from twisted_kvs.core.causality import Dot, VersionVector, meet
 from twisted_kvs.core.versions import Version
 from twisted_kvs.node import Node
-from twisted_kvs.simulation.model.oracle import Oracle, covered, joined
+from twisted_kvs.simulation.model.oracle import Oracle, Write, covered, joined
 
 from .sessions import OpenRequest
 
@@ -42,6 +42,14 @@ class UnseenChecks:
         if version.actor == node.replica.writers.second.actor and previous[1]:
             had = joined(had, self._oracle.upto([previous]))
         self._replaceable[version.dot] = had
+
+    def _is_flushed(self, write: Write, had: VersionVector) -> bool:
+        """Return whether a flush has removed a write, so that the node lacks it."""
+        return any(
+            flush.has_key(write.key) and covered(flush.clear, had)
+            for flush in self._oracle.flushes.values()
+            if flush.removes(write, is_settled=flush.is_settled(had))
+        )
 
     def check(self, request: OpenRequest, dots: Sequence[Dot]) -> None:
         """Check which versions the writes of an HTTP request have replaced."""
@@ -69,7 +77,8 @@ class UnseenChecks:
                 if other.flush and other.flush.is_settled(seen):
                     continue
                 is_replaced = covered(other, write.past)
-                assert is_replaced or not covered(other, had), (
+                is_gone = is_replaced or self._is_flushed(other, had)
+                assert is_gone or not covered(other, had), (
                     f"{write} does not replace {other}, which {request.node.me} had"
                 )
                 assert not is_replaced or covered(other, known), (
