@@ -274,6 +274,12 @@ class SharedReadTests(OneNodeCase):
         self.assertEqual(self.read("GETBIT bits 800000;" * 20), [1] * 20)
         self.assertEqual(len(loads), 2)
 
+    def test_exists(self) -> None:
+        self.ask("HSET", "h", "f", "v")
+        self.ask("SET", "s", "v")
+        replies = self.read("EXISTS h;EXISTS none;EXISTS s h none s;TYPE h;" * 3)
+        self.assertEqual(replies, [1, 0, 3, "hash"] * 3)
+
     def test_failure_concerns_only_its_read(self) -> None:
         patch_limits(self, reply_bytes=2000)
         self.ask("HSET", "h", "f", "v")
