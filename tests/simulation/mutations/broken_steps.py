@@ -25,8 +25,8 @@ MUTATIONS = (
     Mutation(
         "R59",
         "steps run together at the cap",
-        "or writes.refusal",
-        "",
+        "(\n            writes.refusal",
+        "(\n            False",
         "tests.resp.test_open_values.CapTests.test_each_step",
     ),
     Mutation(
