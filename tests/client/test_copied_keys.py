@@ -44,6 +44,28 @@ class FollowTests(SynchronousTestCase):
         kinds = [line["type"] for line in self.lines_after_flush()]
         self.assertEqual(kinds, ["reset", "key", "checkpoint"])
 
+    def test_writes_that_were_given_up_stay_in_the_copy(self) -> None:
+        """The source loses its disk, and stops waiting for a session's writes (R28)."""
+        world = World()
+        world.start(1)
+        [name] = world.names
+        with (
+            MemoryClient(world, world.names) as kvs,
+            MemoryClient(world, world.names, raise_unknown=False) as application,
+        ):
+            application.put("a", 1)
+            pieces = backup.follow(kvs)
+            self.assertIn(b'"live":true', next(pieces))
+            world.kill(name)
+            del world.cluster.disks[name]
+            world.start(1)
+            for _ in range(25):
+                application.get("a")
+                world.wait(lambda: False, 2)
+            self.assertTrue(world.cluster.nodes[name].replica.durable.cuts)
+            lines = map(json.loads, next(pieces).splitlines())
+            self.assertEqual([line["type"] for line in lines], ["reset", "checkpoint"])
+
 
 class CopiedKeysTests(SynchronousTestCase):
     """What a follower remembers."""

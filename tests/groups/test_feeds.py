@@ -79,6 +79,8 @@ class FeedTests(MachinesCase):
         lines = read(machine, ".".join(own[:4] + other[4:]))
         follow(copy, lines)
         self.assertEqual((copy, resets(lines)), (dict.fromkeys(keys, "v"), 1))
+        first = next(line for line in lines if line["type"] == "checkpoint")
+        self.assertTrue(first.get("stale"))
 
     def test_readers_leave(self) -> None:
         """No group keeps a reader that has gone, also while it was being let in."""

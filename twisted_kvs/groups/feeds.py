@@ -61,6 +61,11 @@ class GroupBatch(NamedTuple):
     lines: bytes
     end: CheckpointLine
 
+    @property
+    def lacks_writes(self) -> bool:
+        """Whether the group may lack writes that the reader has received."""
+        return self.reset and self.end.stale is True
+
 
 OPEN: Procedure[OpenFeed, GroupBatch | None] = Procedure(
     "open feed", OpenFeed, GroupBatch | None, limit_s=BATCH_S
@@ -137,6 +142,8 @@ class MergedFeed:
         self._checkpoints: dict[int, CheckpointLine] = {}
         self._ended_count = 0
         self._must_send_reset = False
+        self._lacks_writes = False
+        """Whether the next checkpoint is stale because of the reset before it."""
 
     async def begin(self) -> None:
         """
@@ -146,7 +153,8 @@ class MergedFeed:
         cursors = dict.fromkeys(self._groups, since)
         if since not in ("", NOW):
             cursors = self._parts.split_checkpoint(since, prefix=prefix)
-        await self._open(cursors if len(cursors) == len(self._groups) else {})
+        self._lacks_writes = len(cursors) != len(self._groups)
+        await self._open({} if self._lacks_writes else cursors)
 
     async def _open(self, cursors: dict[int, str]) -> None:
         self.close()
@@ -168,6 +176,7 @@ class MergedFeed:
             if batch is None:
                 self.close()
                 raise NotServing(f"the feed of group {group} has ended; try again")
+            self._lacks_writes |= batch.lacks_writes
             # The reader gets one reset for all groups.
             reset = batch.reset and not self._must_send_reset
             self._batches.put((group, batch._replace(reset=reset)))
@@ -186,6 +195,7 @@ class MergedFeed:
                 if not is_complete or self._ended_count == len(self._groups):
                     return None
             elif batch.reset:
+                self._lacks_writes |= batch.lacks_writes
                 await self._open({})
             elif piece := self._take_batch(group, batch):
                 return piece
@@ -198,11 +208,13 @@ class MergedFeed:
         if len(self._checkpoints) < len(self._groups):
             return batch.lines
         latest, combine = self._checkpoints.items(), self._parts.combine
+        is_stale = self._lacks_writes or any(line.stale is True for _, line in latest)
+        self._lacks_writes = False
         end = CheckpointLine(
             checkpoint=combine({n: line.checkpoint for n, line in latest}, CHECKPOINT),
             live=all(line.live for _, line in latest),
             causal_payload=combine({n: line.causal_payload for n, line in latest}),
-            stale=any(line.stale is True for _, line in latest) or msgspec.UNSET,
+            stale=is_stale or msgspec.UNSET,
         )
         return batch.lines + to_json(end)
 

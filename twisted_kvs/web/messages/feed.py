@@ -69,11 +69,14 @@ class FeedLines:
             .replace(b"\r", b" ")
             for entry in batch.entries
         ]
+        # A node that has given up lost writes counts as fresh, but a copy that has them
+        # must not take their absence for deletes.
+        is_stale = batch.lacks_writes or not batch.fresh
         end = CheckpointLine(
             checkpoint=batch.checkpoint,
             live=batch.live,
             causal_payload=self._tokens.encode(batch.payload),
-            stale=msgspec.UNSET if batch.fresh else True,
+            stale=is_stale or msgspec.UNSET,
         )
         return b"\n".join([*lines, b""]), end
 
