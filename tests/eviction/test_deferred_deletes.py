@@ -178,3 +178,26 @@ class DeferredTests(CappedCase):
         self.ask("ZREMRANGEBYSCORE", "k", 0, 5)
         self.heal()
         self.assertEqual(self.ask("ZRANGE", "k", 0, -1), [b"a", b"b", b"c"])
+
+
+class FlushTests(CappedCase):
+    """Only some nodes evict, as during the rolling restart that sets a policy."""
+
+    def test_flush_at_a_node_that_does_not_evict(self) -> None:
+        self.start_capped("noeviction", 3)
+        for at in 1, 2:
+            self.restart(at, eviction_policy="allkeys-lru")
+        self.cluster.advance(5)
+        near, far = self.connect(0).ask, self.connect(2).ask
+        for key in "hash", "last":
+            near("HSET", key, "old", 1)
+        self.cluster.advance(1)
+        self.cut_off(2)
+        self.node(1).eviction.evictions.evict({"hash": math.inf, "last": math.inf})
+        self.cluster.advance(1)
+        self.assertEqual((near("EXISTS", "hash"), near("FLUSHDB")), (0, "OK"))
+        self.cluster.advance(0.1)
+        far("HSET", "hash", "new", 2)
+        self.cluster.network.heal()
+        self.cluster.advance(20)
+        self.assertEqual(near("HKEYS", "hash"), [b"new"])

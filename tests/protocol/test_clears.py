@@ -186,9 +186,11 @@ class CrdtTests(ClearCase):
 
     def test_evicted_hash_stays_deleted(self) -> None:
         self.setUp(data_bytes_max=10**6, eviction_policy="allkeys-lru")
-        self.run_at(0, "HSET hash old 1")
+        # The store always reports its last key as one that may have a CRDT.
+        self.run_at(0, "HSET hash old 1", "HSET last old 1")
         self.cut_off()
-        self.node(0).eviction.evictions.evict({"hash": math.inf})
+        self.node(0).eviction.evictions.evict({"hash": math.inf, "last": math.inf})
+        self.cluster.advance(1)
         self.run_at(0, "FLUSHDB")
         self.run_at(AWAY, "HSET hash new 2")
         self.assert_lasts(("HKEYS hash", [b"new"]))

@@ -7,7 +7,6 @@ from collections.abc import Callable
 from tests.memory_limits import patch_limits
 from tests.selection import slow
 from twisted_kvs.commands import meter
-from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.core.replica.operations.step_snapshot import StepSnapshot
 from twisted_kvs.requests.write import long_writes
 from twisted_kvs.resp.commands import listings
@@ -146,15 +145,6 @@ class FlushTests(OneNodeCase):
                 other("FLUSHDB")
                 self.cluster.advance(pause_s)
                 self.assertEqual(self.exec("PING"), replies, (before, between, pause_s))
-
-    def test_second_flush_loads_no_emptied_value(self) -> None:
-        for n in range(20):
-            self.ask("HSET", f"h{n}", "f", "v")
-        self.ask("FLUSHDB")
-        looked_at = list[object]()
-        self.patch(Keyspace, "_may_return", lambda _, one: looked_at.append(one))
-        self.assertEqual(self.ask("FLUSHDB"), "OK")
-        self.assertLess(len(looked_at), 3)
 
     def test_store_ends_empty(self) -> None:
         fill(self.ask, 100)

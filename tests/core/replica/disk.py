@@ -43,9 +43,7 @@ class Disk(VersionReader):
         """Read the names of keys."""
         return [key for key, _ in self.listed(first)][:count]
 
-    def crdt_keys(
-        self, keys: KeyRange, *, emptied: bool
-    ) -> Iterator[tuple[list[str], int]]:
+    def crdt_keys(self, keys: KeyRange) -> Iterator[tuple[list[str], int]]:
         """Any key may have a CRDT."""
         yield list(self.state), len(self.state)
 

@@ -52,10 +52,7 @@ def node_parts(
         may_lack=partial(_may_lack, replica),
         sealed_keys=replica.sealed_keys,
         flushed=replica.antichains.flushed,
-        # Of the emptied CRDTs, a flush needs only those that an eviction has left.
-        crdt_keys=partial(
-            replica.antichains.crdt_keys, emptied=runtime.settings.evicts
-        ),
+        crdt_keys=replica.antichains.crdt_keys,
         actor=lambda: replica.actor,
         follow_owner=partial(follow_records, runtime.key_rules, replica.antichains),
         stored_counts=stored_counts,

@@ -233,9 +233,7 @@ class FrozenStore(VersionReader):
         found = self._connection.execute(GRAVES, (prefix,))
         return [(self._actors.named(dot), key) for dot, key in found]
 
-    def crdt_keys(
-        self, keys: KeyRange, *, emptied: bool
-    ) -> Iterator[tuple[list[str], int]]:
+    def crdt_keys(self, keys: KeyRange) -> Iterator[tuple[list[str], int]]:
         raise NotImplementedError("an export does not flush")
 
     def live_keys(
