@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from twisted.internet.defer import succeed
 from twisted.internet.task import deferLater
 
 from tests.selection import slow
@@ -67,6 +68,15 @@ class ModeTests(TrackingCase, OneNodeCase):
         self.assertEqual(line.received(), ["OK", [b"invalidate", [b"a"]]])
         self.assertEqual(line.ask("GET", "a"), b"1")
         self.assert_dropped(line)
+
+    def test_own_flush(self) -> None:
+        """The invalidation follows the reply to a flush at once, too."""
+        self.patch(tracking.Tracking, "_apply_batch", lambda *_: succeed(None))
+        for *before, last in ["FLUSHALL"], ["MULTI", "GET b", "FLUSHDB", "EXEC"]:
+            line = self.track(0, "", "GET a", *before)
+            line.send(last)
+            self.cluster.advance(0.1)
+            self.assertEqual(line.received()[1:], [[b"invalidate", None]])
 
     def test_scripts(self) -> None:
         """The keys that a script reads are tracked, also if it does not name them."""

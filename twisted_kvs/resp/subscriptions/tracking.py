@@ -27,7 +27,7 @@ from msgspec.structs import replace
 from twisted_kvs.commands.command import Trait
 from twisted_kvs.commands.replies import Reply
 from twisted_kvs.commands.steps import StepPlan
-from twisted_kvs.commands.table import KEY_COMMANDS, USED
+from twisted_kvs.commands.table import FLUSH, KEY_COMMANDS, USED
 from twisted_kvs.core.causality import EMPTY, VersionVector, leq
 from twisted_kvs.core.keys.databases import database_and_name
 from twisted_kvs.core.messages.requests import StepKind
@@ -60,6 +60,7 @@ RECENT_BATCHES_MAX = 200
 still running."""
 OWN_WRITES_MAX = 1000
 """How many of its last writes a tracker with NOLOOP remembers."""
+_FLUSH = FLUSH.name.encode()
 _OVERWRITES = {"del", "unlink"} | {
     one.name for one in KEY_COMMANDS.values() if Trait.BLIND in one.traits
 }
@@ -85,6 +86,7 @@ class _Running:
     """The keys to track, each with a version vector of the writes that its read saw."""
     written: dict[bytes, None] = field(default_factory=dict)
     is_fresh: bool = True
+    has_flushed: bool = False
 
 
 class TrackingMode(Enum):
@@ -194,6 +196,9 @@ class Tracking:
         session, plans = self._session, batch.plans
         read, written, overwrites = _keys_of(plans)
         running.written.update(dict.fromkeys(written))
+        running.has_flushed |= any(
+            name == _FLUSH for one in plans for name, _, _ in one.step.commands
+        )
         if is_tracked := tracker.caching == (tracker.mode is TrackingMode.OPTIN):
             # Make the read see all writes that the feed has reported.  A replica that
             # lacks one would return an old value, which nothing would invalidate.
@@ -226,6 +231,10 @@ class Tracking:
         """Track the keys of the command whose reply has just been written."""
         running, tracker.running = tracker.running, None
         if running is None:
+            return
+        if running.has_flushed:
+            # The feed comes too late for a client that reads from its cache next.
+            self._drop_all(also=tracker)
             return
         count = self._batch_count - running.since
         can_check = running.is_fresh and count <= len(self._recent_changes)
@@ -314,12 +323,14 @@ class Tracking:
         if reported is None or not leq(session.past.without_lost(expected), reported):
             self._drop_all()
 
-    def _drop_all(self) -> None:
+    def _drop_all(self, also: Tracker | None = None) -> None:
         self._batch_count += 1
         self._recent_changes.clear()
         self.readers.clear()
         self._size_bytes = 0
-        affected = [one for one in self.trackers if one.names or one.prefixes]
+        affected = [
+            one for one in self.trackers if one.names or one.prefixes or one is also
+        ]
         for tracker in affected:
             tracker.names.clear()
         for tracker in affected:
