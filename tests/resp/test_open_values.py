@@ -203,7 +203,8 @@ class TogetherTests(PagesCase):
         self.begin()
         (blocked := self.connect()).send("BLPOP", "q", 0)
         self.cluster.advance(0.1)
-        self.assertEqual(piped(self, self.line, "LPUSH q a; LPUSH q b"), [1, 1])
+        replies = piped(self, self.line, "LPUSH q a; LPUSH q b; LPUSH q c")
+        self.assertEqual(replies, [1, 1, 2])
         self.assertEqual(blocked.received(), [[b"q", b"a"]])
 
     def test_tokens(self) -> None:
@@ -248,7 +249,7 @@ class CapTests(CappedCase):
         self.ask("HSET", "h", "a", VALUE, "b", 2)
         self.fill("k", 98)
         self.ask("SET", "last", VALUE * 5)
-        added, removed = piped(self, self.connect(), "HSET h c 3; HDEL h a")
+        added, removed, _ = piped(self, self.connect(), "HSET h c 3; HDEL h a; HLEN h")
         self.assert_refused(added, "OOM")
         self.assertEqual(removed, 1)
 

@@ -320,6 +320,17 @@ class TrapTests(ReplicaCase):
         self.assertEqual(reader.copy, {})
         self.assertEqual(reader.follow(a), {"b": b'"v"'})
 
+    def test_change_during_the_listing_is_reported(self) -> None:
+        """A key changes after its page, and before the listing ends."""
+        (a,) = self.stations(1)
+        a.put("b")
+        a.put("c")
+        reader = Reader(self, examined_max=1)
+        reader.connect(a)
+        self.assertEqual([key for key, _ in reader.read().keys], ["b"])
+        a.put("b", None)
+        self.assertEqual(reader.follow(a), {"c": b'"v"'})
+
     def test_round_ends_while_clients_write(self) -> None:
         """Changes of a busy writer do not keep those of others from the reader."""
         a, b = self.stations(2)

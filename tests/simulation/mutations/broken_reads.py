@@ -210,13 +210,14 @@ MUTATIONS = (
             "watch reader=2 node=n0 waits=True; advance milliseconds=1; "
             "watch reader=2 node=n1 waits=False; advance milliseconds=1"
         ),
+        also=(("is None or self.lacks(durable.vv):", "is None:"),),
     ),
     Mutation(
         "R26",
         "changes during the first listing are not reported",
         "since = since._replace(after=after)",
         "since = since._replace(after=after, done=vv)",
-        "tests.core.queries.test_feed.RoamingTests.test_copy_is_what_the_replica_shows",
+        "tests.core.queries.test_feed.TrapTests.test_change_during_the_listing_is_reported",
     ),
     Mutation(
         "R26",
