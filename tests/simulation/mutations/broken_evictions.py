@@ -33,6 +33,7 @@ MUTATIONS = (
         " and may_free(won.value)",
         "",
         "tests.protocol.test_absent_versions.ExpiredTests.test_crdt_waits_whole",
+        also=(("not won or merges(won.value) or not", "not won or not"),),
     ),
     Mutation(
         "R46",
