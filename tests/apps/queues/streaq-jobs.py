@@ -1,10 +1,12 @@
 """streaq, which keeps its jobs in streams and calls Lua functions."""
 
 import asyncio
+import logging
 
 from common import URL, main, note
 from streaq import Worker
 
+logging.basicConfig(format="%(asctime)s %(message)s")  # It says why it drops a job.
 worker = Worker(redis_url=URL, idle_timeout=30)
 job = worker.task(name="job")(note)
 
