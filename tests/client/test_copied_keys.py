@@ -48,7 +48,7 @@ class FollowTests(SynchronousTestCase):
         """The source loses its disk, and stops waiting for a session's writes (R28)."""
         world = World()
         world.start(1)
-        [name] = world.names
+        [name] = world.cluster.nodes
         with (
             MemoryClient(world, world.names) as kvs,
             MemoryClient(world, world.names, raise_unknown=False) as application,
