@@ -72,6 +72,7 @@ class ModeTests(TrackingCase, OneNodeCase):
     def test_own_flush(self) -> None:
         """The invalidation follows the reply to a flush at once, too."""
         self.patch(tracking.Tracking, "_apply_batch", lambda *_: succeed(None))
+        self.start(1)  # A new node, so that its feed has the patch and reports nothing.
         for *before, last in ["FLUSHALL"], ["MULTI", "GET b", "FLUSHDB", "EXEC"]:
             line = self.track(0, "", "GET a", *before)
             line.send(last)
