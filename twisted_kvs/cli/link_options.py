@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import re
+import shlex
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 import click
 from msgspec.structs import replace
 
 from twisted_kvs.client.connections.nodes import NodeAddress, parse_nodes
+from twisted_kvs.core.auth.access_tokens import check_name
 from twisted_kvs.core.errors import BadConfiguration
-from twisted_kvs.core.keys.link_rules import KINDS, SHOP, Rule
+from twisted_kvs.core.keys.link_rules import KINDS, SHOP, LinkRules, Rule
 
 from .client_options import BadInput
 from .terminal import warn
@@ -77,6 +79,42 @@ def _renamed(rule: Rule, text: str) -> Rule:
             "database at both ends"
         )
     return replace(rule, at_office=given.name)
+
+
+def parse_rules(text: str) -> list[Rule]:
+    """
+    Return the rules in a text such as ``--pull price: --send orders``.
+
+    :raises BadConfiguration: if it has anything else.
+    """
+
+    @click.command(cls=CommandWithRules, add_help_option=False)
+    @rule_options
+    def command() -> None:
+        """Only its parser is used."""
+
+    try:
+        rules: list[Rule] = command.make_context("", shlex.split(text)).params["rules"]
+    except (click.ClickException, ValueError) as error:
+        expected = ", ".join(_RULE_OPTIONS)
+        raise BadConfiguration(f"got {text!r} ({error}), expected {expected}") from None
+    return rules
+
+
+def rules_of_shops(rules: Mapping[str, Sequence[Rule]]) -> list[LinkRules]:
+    """
+    Return the rules of each shop; raise if they are invalid, or two shops share keys.
+    """
+    from twisted_kvs.links.fleet.overlaps import claims_of, overlaps
+
+    shops = []
+    for name, own in rules.items():
+        check_name(name)
+        shops.append(LinkRules.of(name, [one.for_shop(name) for one in own]))
+        shops[-1].check()
+    if reasons := [*overlaps(claims_of(shops)).values()]:
+        raise BadConfiguration(f"{reasons[0]}; expected each shop's own keys")
+    return shops
 
 
 def rule_warnings(rules: Iterable[Rule]) -> Iterator[str]:

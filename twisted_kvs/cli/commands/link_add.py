@@ -19,10 +19,10 @@ from twisted_kvs.cli.link_options import (
     read_ca,
     rule_options,
     rule_warnings,
+    rules_of_shops,
 )
 from twisted_kvs.cli.terminal import echo, protect_output, warn
 from twisted_kvs.client.connections.nodes import NodeAddress
-from twisted_kvs.core.auth.access_tokens import check_name
 from twisted_kvs.core.auth.auth_secrets import parse_auth_file
 from twisted_kvs.core.auth.link_tokens import LinkToken, RevokedLinks
 from twisted_kvs.core.auth.web_tokens import NO_SECRET
@@ -100,7 +100,7 @@ def add(
                 f"got {len(names)} names, expected --dir for their files; to give a "
                 "rule several prefixes or lists, repeat its option"
             )
-        shops = _shops(names, rules)
+        shops = rules_of_shops(dict.fromkeys(names, rules))
         cluster = _cluster_of(auth_file) if auth_file else _Cluster()
         if not (office := office or cluster.nodes):
             raise BadConfiguration("--office: expected where the shop reaches a node")
@@ -134,22 +134,6 @@ def add(
         else:
             protect_output("a token")
             echo(files[names[0]])
-
-
-def _shops(names: Iterable[str], rules: Sequence[Rule]) -> list[LinkRules]:
-    """
-    Return the rules of each shop; raise if they are invalid, or two shops share keys.
-    """
-    from twisted_kvs.links.fleet.overlaps import claims_of, overlaps
-
-    shops = []
-    for name in dict.fromkeys(names):
-        check_name(name)
-        shops.append(LinkRules.of(name, [one.for_shop(name) for one in rules]))
-        shops[-1].check()
-    if reasons := [*overlaps(claims_of(shops)).values()]:
-        raise BadConfiguration(f"{reasons[0]}; expected each shop's own keys")
-    return shops
 
 
 def _allowed(prefixes: Sequence[str], shop: str) -> tuple[str, ...]:
