@@ -18,6 +18,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_kvs.cli.demo.children import NodePlan
 from twisted_kvs.cli.demo.cluster import STOP_S, Demo, run_demo
 from twisted_kvs.cli.demo.plan import (
+    SHOPS,
     DemoPlan,
     find_ports,
     is_default_cluster,
@@ -101,7 +102,7 @@ class DemoTests(SynchronousTestCase):
 
     def test_shops(self) -> None:
         """Each node is a cluster of its own, and a shop's name cuts it off."""
-        plan = find_ports(replace(self.plan, has_shops=True), is_free=lambda _: True)
+        plan = find_ports(replace(self.plan, shops=SHOPS), is_free=lambda _: True)
         self.plans = node_plans(plan, self.directory)
         for node in self.plans:
             self.assertEqual(node.settings["VIEW"], node.name)

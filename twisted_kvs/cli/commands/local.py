@@ -90,7 +90,7 @@ def demo(
     # Print before the import, which takes most of the time until the first node starts.
     click.echo(f"starting {count} nodes ..." if count > 1 else "starting a node ...")
     from twisted_kvs.cli.demo.cluster import run_demo
-    from twisted_kvs.cli.demo.plan import DemoPlan
+    from twisted_kvs.cli.demo.plan import SHOPS, DemoPlan
 
     plan = DemoPlan(
         nodes=count,
@@ -101,7 +101,7 @@ def demo(
         may_move=port is None and data_dir is None,
         directory=data_dir,
         has_sites=sites,
-        has_shops=shops,
+        shops=SHOPS if shops else (),
     )
     with one_line_errors():
         sys.exit(run_demo(plan, echo=click.echo))

@@ -17,12 +17,18 @@ from twisted.internet.interfaces import IProcessTransport
 from twisted.internet.protocol import ProcessProtocol
 from twisted.python.failure import Failure
 
+from twisted_kvs.runtime.waiters import Waiters
+
 DISTANT = "DEMO_DISTANT_PEERS"
 """The environment variable that lists the peers at the other site.  A node delays its
 messages to them."""
 ROUND_TRIP_S = 0.08
 """The simulated round trip between the two sites."""
-_SET_BY_DEMO = (
+RESET = "reset"
+"""The line of input that makes a node replace itself by a new one."""
+RESET_FD = 3
+"""A node writes a byte to this file descriptor after each reset."""
+SET_BY_DEMO = (
     *("K", "VIEW", "IPPORT", "KVS_LISTEN", "KVS_REDIS_LISTEN"),
     *("KVS_DATA_DIR", "KVS_DRAIN_S", "KVS_REDIS_ANNOUNCE", "KVS_GROUPS"),
     *("KVS_SITE", "KVS_LINK", DISTANT),
@@ -67,9 +73,7 @@ def spawn_with(reactor: object, environ: Mapping[str, str]) -> Spawn:
     :param environ: the environment that nodes inherit, except what the demo itself
         sets.
     """
-    inherited = {
-        key: value for key, value in environ.items() if key not in _SET_BY_DEMO
-    }
+    inherited = {key: value for key, value in environ.items() if key not in SET_BY_DEMO}
     arguments = [sys.executable, "-m", "twisted_kvs.cli.demo.node"]
 
     def spawn(protocol: ProcessProtocol, node: NodePlan) -> IProcessTransport:
@@ -80,7 +84,7 @@ def spawn_with(reactor: object, environ: Mapping[str, str]) -> Spawn:
                 arguments[0],
                 arguments,
                 env=inherited | dict(node.settings),
-                childFDs={0: "w", 1: log.fileno(), 2: log.fileno()},
+                childFDs={0: "w", 1: log.fileno(), 2: log.fileno(), RESET_FD: "r"},
             )
 
     return spawn
@@ -100,6 +104,10 @@ class Child(ProcessProtocol):
         self.gone: Deferred[None] = Deferred()
         """Fires when the process has ended."""
         self._on_exit = on_exit
+        self._resets = Waiters[None]()
+
+    def childDataReceived(self, childFD: int, data: bytes) -> None:
+        self._resets.wake(None)
 
     def processEnded(self, reason: Failure) -> None:
         self.alive = False
@@ -111,6 +119,7 @@ class Child(ProcessProtocol):
         self.end = f"node {self.node.number} is gone: {how}"
         self._on_exit(self)
         self.gone.callback(None)
+        self._resets.wake(None)
 
     def signal(self, name: str) -> None:
         if self.alive and self.transport is not None:
@@ -124,7 +133,16 @@ class Child(ProcessProtocol):
 
     def cut_off(self, peers: Iterable[str]) -> None:
         """Partition the node from exactly these peers; an empty list heals it."""
+        self._send(" ".join(peers))
+
+    async def reset(self) -> None:
+        """Wait until the process has replaced its node by a new one, or has ended."""
+        if self.alive:
+            self._send(RESET)
+            await self._resets.wait()
+
+    def _send(self, line: str) -> None:
         if self.transport is not None:
             # Ignore a closed pipe: it may close just before the exit is reported.
             with suppress(KeyError):
-                self.transport.writeToChild(0, f"{' '.join(peers)}\n".encode())
+                self.transport.writeToChild(0, f"{line}\n".encode())

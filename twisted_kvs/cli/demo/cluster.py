@@ -49,6 +49,8 @@ that exits is noticed at once.
 """
 POLL_S = 0.1
 STOP_S = 4.8
+RESET_S = 10.0
+"""A node that has not emptied itself by then is killed, and started again."""
 LOG_LINES_SHOWN = 5
 
 Echo = Callable[[str], object]
@@ -140,7 +142,7 @@ class Demo:
         if word == "cut":
             of_site = [str(node.number) for node in self.nodes if [node.site] == names]
             names = of_site or names
-        chosen = {(numbers | shops).get(name, -1) for name in names}
+        chosen = {(shops | numbers).get(name, -1) for name in names}
         everyone, running = set(numbers.values()), set(self.state["running"])
         match word, sorted(chosen):
             case "cut", [_, *_] if chosen < everyone:
@@ -166,6 +168,16 @@ class Demo:
             f"got {text[:100]!r}, expected: cut N ..., heal, kill N or start N, with N "
             f"from 0 to {len(numbers) - 1}; Ctrl-C stops the demo"
         )
+
+    async def reset(self) -> None:
+        """Replace the only node, which has no data directory, by a new one."""
+        [child] = self._children
+        timer = self.reactor.callLater(RESET_S, child.kill)
+        await child.reset()
+        if timer.active():
+            timer.cancel()
+        if not child.alive:
+            await self.order("start 0")
 
     def _start(self, node: NodePlan) -> Child:
         child = Child(node, self._report_exit)
@@ -276,7 +288,7 @@ def run_demo(
             shutil.rmtree(directory, ignore_errors=True)
 
 
-def _stop_on_signals(reactor: Any) -> None:
+def stop_on_signals(reactor: Any) -> None:
     """Stop the reactor at SIGINT, SIGTERM or SIGHUP, however often they arrive."""
 
     def stop() -> None:
@@ -312,7 +324,7 @@ def _run(plan: DemoPlan, directory: Path, echo: Echo, *, is_default: bool) -> in
                 return await client.ask("GET", "/health/live")  # Needs no token.
 
         kvs, page_port = own_command(), plan.page_port
-        if plan.has_shops:
+        if plan.shops:
             text = welcome_to_shops(nodes, page_port, kvs, ca)
         else:
             to_try = things_to_try(nodes, kvs, ca)
@@ -330,13 +342,13 @@ def _run(plan: DemoPlan, directory: Path, echo: Echo, *, is_default: bool) -> in
             ask=lambda name: ensureDeferred(ask(name)),
             echo=echo_safely,
             welcome=text,
-            on_cut=start_relays(nodes, reactor, os.environ, ca),
+            on_cut=start_relays(nodes, plan.shops, reactor, os.environ, ca),
         )
         site = make_site([n.name for n in nodes], demo, reactor=reactor, ca=ca)
         reactor.listenTCP(plan.page_port, site, interface=HOST)
         follow_lines(reactor, demo.order_typed)
         # Install the handlers after the reactor's start, which installs its own.
-        reactor.callWhenRunning(_stop_on_signals, reactor)
+        reactor.callWhenRunning(stop_on_signals, reactor)
         # Make the reactor wait for all nodes to exit before it stops.
         reactor.addSystemEventTrigger("before", "shutdown", demo.stop)
         raise SystemExit(await demo.run())

@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from itertools import chain, islice, takewhile
 from pathlib import Path
 
 from twisted_kvs.client.connections.nodes import NODES_DEFAULT
 from twisted_kvs.core.errors import BadConfiguration
+from twisted_kvs.core.keys.link_rules import LinkRules
 
 from .children import DISTANT, NodePlan
 
 HOST = "127.0.0.1"
 SITES = "london", "boston"
+SHOPS = tuple(
+    LinkRules(name, ("price:",), ("sale:",), ("orders",), ("jobs",))
+    for name in ("shop1", "shop2")
+)
+"""The shops of ``kvs demo --shops``."""
 PORT_SHIFT_MAX = 1000
 """How many ports away from the usual ones the demo looks for free ports."""
 PORT_MAX = 65535
@@ -32,12 +38,16 @@ class DemoPlan:
     """Whether the demo may take the next free ports if one of its ports is in use."""
     directory: Path | None
     """The directory for data and logs; None: a temporary one."""
+    http_ports: tuple[int, ...] = ()
+    """The HTTP port of each node, if these do not follow ``port``."""
     redis_ports: tuple[int, ...] = ()
     """The Redis port of each node; ``find_ports`` chooses them."""
     has_sites: bool = False
     """Whether each half of the nodes is a site."""
-    has_shops: bool = False
-    """Whether node 0 is a head office, and each other node one of its shops."""
+    shops: tuple[LinkRules, ...] = ()
+    """The shops that node 1 and the later nodes are; node 0 is then head office."""
+    is_in_memory: bool = False
+    """Whether the nodes have no data directories."""
 
     @property
     def page_port(self) -> int:
@@ -46,7 +56,7 @@ class DemoPlan:
 
 def node_plans(plan: DemoPlan, directory: Path) -> list[NodePlan]:
     """Return the settings of each demo node; data and logs are in ``directory``."""
-    ports = range(plan.port, plan.port + plan.nodes)
+    ports = plan.http_ports or range(plan.port, plan.port + plan.nodes)
     view = ",".join(f"{HOST}:{port}" for port in ports)
     return [
         NodePlan(
@@ -59,10 +69,10 @@ def node_plans(plan: DemoPlan, directory: Path) -> list[NodePlan]:
                 "VIEW": view,
                 "IPPORT": f"{HOST}:{port}",
                 "KVS_REDIS_LISTEN": f"tcp:{redis_port}:interface={HOST}",
-                "KVS_DATA_DIR": str(directory / str(port)),
+                "KVS_DATA_DIR": "" if plan.is_in_memory else str(directory / str(port)),
                 "KVS_DRAIN_S": "0",
                 **(_site_settings(port, ports) if plan.has_sites else {}),
-                **(_shop_settings(number, port, directory) if plan.has_shops else {}),
+                **(_shop_settings(plan, number, port, directory) if plan.shops else {}),
             },
             log=directory / f"{port}.log",
         )
@@ -72,7 +82,7 @@ def node_plans(plan: DemoPlan, directory: Path) -> list[NodePlan]:
     ]
 
 
-def _site_settings(port: int, ports: range) -> dict[str, str]:
+def _site_settings(port: int, ports: Sequence[int]) -> dict[str, str]:
     sites = {one: SITES[2 * n // len(ports)] for n, one in enumerate(ports)}
     distant = [f"{HOST}:{one}" for one in ports if sites[one] != sites[port]]
     return {
@@ -82,8 +92,11 @@ def _site_settings(port: int, ports: range) -> dict[str, str]:
     }
 
 
-def _shop_settings(number: int, port: int, directory: Path) -> dict[str, str]:
-    link = {"KVS_LINK": str(directory / f"shop{number}.link")} if number else {}
+def _shop_settings(
+    plan: DemoPlan, number: int, port: int, directory: Path
+) -> dict[str, str]:
+    file = directory / f"{plan.shops[number - 1].name}.link"
+    link = {"KVS_LINK": str(file)} if number else {}
     return {"K": "1", "VIEW": f"{HOST}:{port}", **link}
 
 

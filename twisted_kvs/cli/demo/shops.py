@@ -40,7 +40,11 @@ class _Relay(WrappingFactory):
 
 
 def start_relays(
-    nodes: Sequence[NodePlan], reactor: Any, environ: Mapping[str, str], ca: str | None
+    nodes: Sequence[NodePlan],
+    shops: Sequence[LinkRules],
+    reactor: Any,
+    environ: Mapping[str, str],
+    ca: str | None,
 ) -> Callable[[Collection[int]], None]:
     """
     Start a relay for each shop, and write its link file; node 0 is head office.
@@ -48,13 +52,11 @@ def start_relays(
     :returns: a function that partitions the given nodes from the others.
     """
     secret, relays = NO_SECRET, dict[int, _Relay]()
-    shops = [node for node in nodes if node.shop]
     if shops and (auth_file := environ.get("KVS_AUTH_FILE")):
         secret = next(iter(read_auth_file(find_path(auth_file))), NO_SECRET)
-    for node in shops:
+    for node, rules in zip(nodes[1:], shops, strict=False):
         relays[node.number] = relay = _Relay(ProxyFactory(HOST, nodes[0].port))
         port = reactor.listenTCP(0, relay, interface=HOST).getHost().port
-        rules = LinkRules(node.shop, ("price:",), ("sale:",), ("orders",), ("jobs",))
         file = LinkFile(
             rules=rules,
             office=[f"{'https' if ca else 'http'}://{HOST}:{port}"],
