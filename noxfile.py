@@ -38,6 +38,7 @@ GATE = (
     "tests.process.test_one_writer",
     "tests.process.test_pops",
     "tests.process.test_production.ProductionTests.test_page",
+    "tests.process.test_pytest_plugin.GuideTests",
     "tests.process.test_redis.RedisCase.test_both_ports",
     "tests.process.test_redis.RedisCase.test_tls",
     "tests.process.test_redis_oracle",
@@ -650,6 +651,21 @@ def wheel(session: nox.Session) -> None:
             session.run("uv", "venv", "-q", "--python", python, name)
             session.run("uv", "pip", "install", "-q", "-p", installed, str(found))
             session.run(installed, str(smoke), external=True)
+
+
+@with_tools
+def plugin(session: nox.Session) -> None:
+    """Run the guide's tests twenty times, with only the built wheel and pytest."""
+    uv, test = TOOLS / "uv", "tests.process.test_pytest_plugin.GuideTests"
+    with TemporaryDirectory() as place:
+        python = f"{place}/venv/bin/python"
+        session.run(".ci/copy", f"{place}/tree")
+        session.run(uv, "build", "-q", "--wheel", "-o", place, f"{place}/tree")
+        session.run(uv, "venv", "-q", "--python", PYTHON, f"{place}/venv")
+        packages = *map(str, Path(place).glob("*.whl")), "pytest", "pytest-xdist"
+        session.run(uv, "pip", "install", "-q", "-p", python, *packages)
+        chosen = f"KVS_GUIDE_PYTHON={python}", "KVS_GUIDE_RUNS=20"
+        run_tests(session, "env", "KVS_PROCESS_TESTS=1", *chosen, PYTHON, *TRIAL, test)
 
 
 @nox.session

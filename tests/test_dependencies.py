@@ -13,8 +13,8 @@ from packaging.utils import canonicalize_name
 from twisted.trial.unittest import SynchronousTestCase
 
 PROJECT = Path(__file__).parent.parent
-OUR_PACKAGES = {"bench", "line", "tests", "twisted_kvs"}
-"""``line`` is a module of the example with shops."""
+OUR_PACKAGES = {"bench", "chain", "line", "run", "tests", "twisted_kvs"}
+"""``chain``, ``line`` and ``run`` belong to the example with shops."""
 DISTRIBUTIONS = {
     "jwt": "PyJWT",
     "OpenSSL": "pyOpenSSL",
@@ -59,7 +59,10 @@ class DependencyTests(SynchronousTestCase):
     """A library that only another library brings may be gone in its next release."""
 
     def test_the_package_needs_no_extra(self) -> None:
-        self.assertEqual(undeclared(modules_in("twisted_kvs", "twisted")), set())
+        """Only pytest itself imports its plugin."""
+        plugin = {PROJECT / "twisted_kvs/pytest_plugin.py"}
+        others = modules_in("twisted_kvs", "twisted") - plugin
+        self.assertEqual((undeclared(others), undeclared(plugin)), (set(), {"pytest"}))
 
     def test_the_tools_need_only_the_extras(self) -> None:
         """The applications in tests/apps have their own list and venv."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+from contextlib import suppress
 from pathlib import Path
 
 
@@ -22,3 +23,13 @@ def end(pid: int) -> None:
     """Make sure that a process runs no more."""
     if not is_gone(pid):
         os.kill(pid, signal.SIGKILL)
+
+
+def descendants(pid: int) -> set[int]:
+    """Return the running children of a process, their children, and so on."""
+    found = set()
+    for path in Path(f"/proc/{pid}/task").glob("*/children"):
+        with suppress(OSError):  # It has just ended.
+            for child in map(int, path.read_text().split()):
+                found |= set() if is_gone(child) else {child, *descendants(child)}
+    return found
