@@ -308,7 +308,7 @@ class Cluster(_Network):
         """
         Cut these nodes off from the others, in place of any earlier cut.
 
-        Earlier writes reach both sides first.  Return when each side has its primary.
+        Earlier writes reach both sides first.  Return when both have noticed the cut.
         """
         side = set(map(self._find, nodes))
         if not 0 < len(side) < len(self._names):
@@ -443,10 +443,15 @@ def _unnoticed_in_cluster(side: list[Node], *, is_whole: bool) -> Iterator[str]:
     addresses = {node.http_address for node in side}
     statuses = {node.name: _status(node) for node in side}
     first = statuses[side[0].name]
+    # Former proxies that are cut off lack the data, so none of them becomes a primary.
+    has_data = not addresses.isdisjoint(first.view[: first.replica_count]) or any(
+        one.role == "replica" and one.standing == "serving" for one in statuses.values()
+    )
     for name, status in statuses.items():
         if {*status.alive} != addresses:
             yield f"{name} believes that these nodes are alive: {status.alive}"
-        if status.primary not in addresses or status.primary != first.primary:
+        is_agreed = status.primary in addresses and status.primary == first.primary
+        if has_data and not is_agreed:
             yield f"{name} believes that the primary is {status.primary}"
         ready = {"serving"} if is_whole else {"serving", "provisional"}
         if status.role == "replica" and status.standing not in ready:

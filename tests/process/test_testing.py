@@ -218,6 +218,15 @@ class ClusterTests(TestingCase):
         cluster.heal()
         self.assertEqual(dict(a.client.items()), {"before": 1, "meanwhile": 2})
 
+    def test_a_proxy_is_cut_off(self) -> None:
+        """It takes writes, although its side never gets a primary."""
+        cluster = self.enter(Cluster(2, replicas=1))
+        replica, proxy = cluster.nodes
+        cluster.cut(proxy)
+        proxy.client.put("a", 1)
+        cluster.heal()
+        self.assertEqual(replica.client.get("a"), 1)
+
     def test_calls_return_while_an_application_writes(self) -> None:
         cluster = self.enter(Cluster(2))
         a, b = cluster.nodes
