@@ -51,6 +51,7 @@ from twisted_kvs.core.messages.results import Result
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.replication.pushes.sender import Pushes
 from twisted_kvs.requests.majority.keys import MajorityKeys
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.runtime.environment import Runtime
@@ -69,6 +70,7 @@ class BlockedPopServer:
     _members: Members
     _primary_order: PrimaryOrder
     _messenger: Messenger
+    _pushes: Pushes
     _majority: MajorityKeys
     _blocked: BlockedClients
     _serve: Callable[[str, bool], Awaitable[object]]
@@ -103,10 +105,16 @@ class BlockedPopServer:
         served = self.room.take_served()
         self._sending_since.update(dict.fromkeys(served, self._runtime.now()))
 
+        # Delay no push to these nodes: they hold a pop until they have its writes.
+        nodes = {ticket.node for ticket in served}
+        for node in nodes:
+            self._pushes.peer_waits(node)
         ended: Deferred[Result | None] = Deferred()
         ensureDeferred(self._deliver(served, request, ended))
 
         def end(result: Result | Failure) -> Result | Failure:
+            for node in nodes:
+                self._pushes.peer_is_answered(node)
             ended.callback(None if isinstance(result, Failure) else result)
             return result
 
