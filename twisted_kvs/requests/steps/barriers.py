@@ -10,6 +10,7 @@ Rule: R39, sites.
 
 from __future__ import annotations
 
+import math
 from contextlib import suppress
 
 from attrs import define
@@ -35,6 +36,15 @@ class Barriers:
     _primary_order: PrimaryOrder
     _reads: ReadRequests
 
+    def __attrs_post_init__(self) -> None:
+        self._failed_at = -math.inf
+        """When ``bring_to_site`` last gave up."""
+
+    def has_failed_lately(self) -> bool:
+        """Whether this site may still lack the writes of a step that has just run."""
+        runtime = self._runtime
+        return runtime.now() < self._failed_at + runtime.settings.lost_dots_s
+
     def are_needed(self, site: str) -> bool:
         """Whether a request for the primary of a site leaves this site's primary."""
         if site == self._sites.own:
@@ -54,8 +64,9 @@ class Barriers:
             RequestOptions(placement=Placement(ordered=True)),
         )
         until = runtime.now() + runtime.settings.failover_s
-        while not await self.barrier(past) and runtime.now() < until:
-            if not await self._send_barrier(past, at_primary):
+        while not await self.barrier(past):
+            if runtime.now() >= until or not await self._send_barrier(past, at_primary):
+                self._failed_at = runtime.now()
                 return
             await deferLater(runtime.clock, RETRY_S)
 

@@ -17,7 +17,7 @@ from twisted.internet.defer import Deferred, ensureDeferred, fail, maybeDeferred
 from twisted.python.failure import Failure
 
 from twisted_kvs.commands.replies import Popped, Reply
-from twisted_kvs.core.errors import Unanswered
+from twisted_kvs.core.errors import MAYBE_EXECUTED, Unanswered
 from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.requests.budget import Budget
@@ -25,6 +25,7 @@ from twisted_kvs.requests.queues.confirmations import Confirmations, OnReplySent
 from twisted_kvs.requests.request import ClientLeft
 from twisted_kvs.runtime.environment import Runtime
 
+from .pop_barrier import PopBarrier
 from .sending import Routing, StepBatch
 from .sent_back import is_lost_pop, until_run
 
@@ -54,6 +55,7 @@ class StepRunner:
 
     _runtime: Runtime
     _confirmations: Confirmations
+    _pop_barrier: PopBarrier
 
     def run(
         self,
@@ -103,7 +105,31 @@ class StepRunner:
             return fail(outcomes)
 
         pop_request = self._confirmations.begin()
-        return maybeDeferred(client.send, batch, routing, budget).addBoth(answered)
+        sending = maybeDeferred(client.send, batch, routing, budget)
+        if budget.waits:  # Only Redis clients wait.
+            sending.addCallback(self.pass_barrier, client)
+        return sending.addBoth(answered)
+
+    def pass_barrier(
+        self, outcomes: list[Reply], client: StepClient
+    ) -> list[Reply] | Deferred[list[Reply]]:
+        """
+        Return outcomes once their client can read all writes that their pops have seen.
+        If it cannot, such an outcome becomes ``Unanswered``, and the primary undoes it.
+        """
+        # The last pop of a request has seen all that the others have seen.
+        pops = [one for one in outcomes if isinstance(one, Popped)]
+        if not pops or self._pop_barrier.is_passed(pops[-1], client.past):
+            return outcomes
+        return ensureDeferred(self._wait_at_barrier(outcomes, pops[-1], client.past))
+
+    async def _wait_at_barrier(
+        self, outcomes: list[Reply], pop: Popped, past: Payload
+    ) -> list[Reply]:
+        if await self._pop_barrier.wait(pop, past):
+            return outcomes
+        lost = Unanswered(MAYBE_EXECUTED)
+        return [lost if isinstance(one, Popped) else one for one in outcomes]
 
     def hand_out(self, client: StepClient, outcome: Reply) -> Reply:
         """

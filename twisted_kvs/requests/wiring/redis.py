@@ -18,6 +18,7 @@ from twisted_kvs.requests.steps.barriers import Barriers
 from twisted_kvs.requests.steps.crossings import Crossings
 from twisted_kvs.requests.steps.http_steps import HttpSteps
 from twisted_kvs.requests.steps.node_steps import NodeSteps
+from twisted_kvs.requests.steps.pop_barrier import PopBarrier
 from twisted_kvs.requests.steps.receipt_removal import ReceiptRemover
 from twisted_kvs.requests.steps.resending import StepResender
 from twisted_kvs.requests.steps.routes import StepRoutes
@@ -94,7 +95,15 @@ class RedisParts(Parts):
         local.unsettled.call_when_lost(self.confirmations.remember_orphans)
 
         # Clients' steps, and the node's own.
-        self.steps = StepRunner(runtime, self.confirmations)
+        self.pop_barrier = PopBarrier(
+            runtime,
+            replica,
+            replication.standing,
+            reading.settler,
+            self.barriers,
+            reading.reads,
+        )
+        self.steps = StepRunner(runtime, self.confirmations, self.pop_barrier)
         self.http_steps = HttpSteps(
             runtime,
             sites,
