@@ -139,7 +139,10 @@ class BlockingCommand:
                 self.hang_up()
             if self._received is None and (left_s := self._deadline - now()) > 0:
                 await self._pause(min(pause_s, left_s))
-            if self._received is not None or now() >= self._deadline - 1e-6:
+            outcome = await self._take_received()
+            if self._received is not None:
+                return outcome
+            if now() >= self._deadline - 1e-6:
                 break
         if self._received is None:
             with suppress(KVSError):
@@ -195,13 +198,26 @@ class BlockingCommand:
         return None
 
     async def _take_received(self) -> Reply:
+        """
+        Return the outcome that the primary has sent.  If its pop must be undone, forget
+        it, and return None.
+        """
         if self._received is None:
             return None
-        outcome, past, _ = self._received
+        packed, past, pop_id = self._received
         if self._node.members.sites.own:
             await self._node.barriers.bring_to_site(past)
         self._client.shared.session.past.learn(past)
-        return self._accept(self._node.steps.hand_out(self, unpack_reply(outcome)))
+        steps, blocked = self._node.steps, self._node.blocked
+        passed = steps.pass_barrier([unpack_reply(packed)], self)
+        [outcome] = await passed if isinstance(passed, Deferred) else passed
+        if not isinstance(outcome, Unanswered):
+            return self._accept(steps.hand_out(self, outcome))
+        # Wait on with a new ticket: the primary regards the old one as served.
+        self._node.confirmations.end(pop_id)
+        blocked.remove(self._wait_id)
+        self._received, self._wait_id = None, blocked.add(self)
+        return None
 
     def _accept(self, outcome: Reply) -> Reply:
         """Return an outcome, or raise it; None if the client has left while blocked."""
