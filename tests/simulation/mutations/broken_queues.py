@@ -139,6 +139,67 @@ MUTATIONS = (
         "tests.resp.test_queues.ReceiptTests.test_a_confirmation_behind_a_backlog",
     ),
     Mutation(
+        "R43",
+        "a far worker gets a job whose data its node cannot reach",
+        "if await self._pop_barrier.wait(pop, past):",
+        "if True:",
+        History(
+            "cut_off_worker node=n1; cut_off_worker node=n1 draw=1",
+            nodes=3,
+            k=3,
+            sites=("aab", 80),
+        ),
+    ),
+    Mutation(
+        "R43",
+        "a replica hands out a pop before its push has arrived",
+        "not (self._expects_push() or self._barriers.has_failed_lately())",
+        "not self._barriers.has_failed_lately()",
+        "tests.protocol.test_pops.CutTests.test_without_sites",
+    ),
+    Mutation(
+        "R43",
+        "a proxy hands out a pop whose writes have not reached its site",
+        "not (self._expects_push() or self._barriers.has_failed_lately())",
+        "not self._expects_push()",
+        "tests.protocol.test_pops.CutTests.test_a_proxy_whose_site_is_cut_off",
+    ),
+    Mutation(
+        "R43",
+        "only a blocked pop waits for the writes that it has seen",
+        "sending.addCallback(self.pass_barrier, client)",
+        "pass",
+        "tests.protocol.test_pops.CutTests.test_a_pop_that_does_not_block",
+    ),
+    Mutation(
+        "R43",
+        "a replica that lags behind hands out no pops",
+        "return await self._is_readable(pop.receipts[-1])",
+        "return False",
+        "tests.protocol.test_pops.AvailabilityTests.test_a_replica_that_gets_no_writes",
+    ),
+    Mutation(
+        "R43",
+        "a pop waits for writes that its primary lacks",
+        "self._reads.barrier(read.payload, _AS_REDIS_READ)",
+        "self._reads.barrier(self.past, _AS_REDIS_READ)",
+        "tests.protocol.test_pops.AvailabilityTests."
+        "test_writes_that_no_node_of_the_side_has",
+        also=(
+            (
+                "if self._expects_push() and await",
+                "self.past = past\n        if self._expects_push() and await",
+            ),
+        ),
+    ),
+    Mutation(
+        "R44",
+        "the push to the node of a served client is delayed",
+        "nodes = {ticket.node for ticket in served}",
+        "nodes = set()",
+        "tests.protocol.test_pops.AvailabilityTests.test_no_wait_for_a_delayed_push",
+    ),
+    Mutation(
         "R44",
         "the client that blocked last is served first",
         "return list(self._queues.get(key, ()))",

@@ -50,6 +50,7 @@ UNDISTURBED = frozenset(
         "restart_at_new_address",
         "push_behind_clock",
         "cancel_job",
+        "cut_off_worker",
     }
 )
 """The operations whose clients do not expect a restart; splits wait for their end."""

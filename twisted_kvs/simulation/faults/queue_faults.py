@@ -1,7 +1,7 @@
 """
 Faults, stops and removals while the clients of job queues are at work.
 
-Rule: R39, sites.
+Rules: R39, sites; R43, pops.
 """
 
 from __future__ import annotations
@@ -12,14 +12,19 @@ from random import Random
 from attrs import define
 
 from twisted_kvs.simulation.excuses.events import Cause
-from twisted_kvs.simulation.excuses.promises import SETTLED_S
+from twisted_kvs.simulation.excuses.promises import SETTLED_S, STALE
 from twisted_kvs.simulation.excuses.reply_limits import FAILOVER_S
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.violation import checking
 from twisted_kvs.simulation.workloads.queue_clients import QueueClients
 from twisted_kvs.simulation.workloads.stream_clients import StreamClients
+from twisted_kvs.simulation.world.cluster import Process
 
 from .injector import FaultInjector
+from .quiet_periods import QuietPeriods
+
+_BLOCKED_S = 2
+"""How long the worker of ``cut_off_worker`` waits for its job."""
 
 
 @define(eq=False, repr=False, slots=False)
@@ -30,6 +35,7 @@ class QueueFaults:
     _injector: FaultInjector
     _clients: QueueClients
     _streams: StreamClients
+    _quiet_periods: QuietPeriods
 
     def __attrs_post_init__(self) -> None:
         self._cluster, self._numbers = self._testbed.cluster, count()
@@ -104,6 +110,58 @@ class QueueFaults:
         streams.begin(key, node, rng)
         self._cluster.advance(rng.choice((0.1, 0.7)))
         self._injector.heal()
+
+    @operation
+    def cut_off_worker(self, node: int, draw: int) -> None:
+        """
+        A producer stores a job's data, and pushes its id.  The replica of a blocked
+        worker is cut off just as the id arrives.  If the worker gets the id, it must
+        find the data.  Otherwise the id must return to its list.
+        """
+        testbed, cluster, rng = self._testbed, self._cluster, Random(draw)
+        self._quiet_periods.suspend_faults()
+        began, primary = testbed.timeline.now, testbed.primary()
+        node = primary + 1 + node % max(len(testbed.names) - 1, 1)
+        near, far = testbed.awake(primary), testbed.awake(node)
+        if not (near and far and near is not far and self._promises_job_data(far)):
+            return
+        producer, worker = testbed.connect(near), testbed.connect(far)
+        key, trip_s = f"ids{next(self._numbers)}", cluster.network.round_trip_s
+        worker.send("BLPOP", key, _BLOCKED_S + round(6 * trip_s))
+        cluster.advance(0.1 + 4 * trip_s)
+        # The push with the data waits for the answer to this earlier one.
+        self._injector.stall(node, rng.choice((0, 40)))
+        producer.ask("SET", f"{key}:earlier", "write", limit_s=FAILOVER_S)
+        cluster.advance(rng.choice((0, 0.016)))
+        producer.ask("SET", f"{key}:data", "data", limit_s=FAILOVER_S)
+        producer.ask("RPUSH", key, "id", limit_s=FAILOVER_S)
+        cluster.advance(0.004 + rng.uniform(0.5, 1.2) * trip_s)
+        self._injector.cut_off(node)
+        if popped := worker.answer(limit_s=2 * FAILOVER_S):
+            found = worker.ask("GET", f"{key}:data", limit_s=FAILOVER_S)
+        self._injector.heal()
+        if not popped:
+            found = producer.ask("BLPOP", key, 12, limit_s=12 + FAILOVER_S)
+        producer.hang_up()
+        worker.hang_up()
+        monitor = testbed.monitor
+        is_evicted = monitor.evictions.any_since(began, [key, f"{key}:data"])
+        is_removed = is_evicted or monitor.clears.count(since=began)
+        if not is_removed and testbed.verdicts.judges("queues: job data"):
+            with checking("queues"):
+                expected = b"data" if popped else [key.encode(), b"id"]
+                assert found == expected, f"a worker has got {popped}, and then {found}"
+
+    def _promises_job_data(self, process: Process) -> bool:
+        """Whether a healthy replica must have the writes before each of its pops."""
+        testbed, settings = self._testbed, self._cluster.settings
+        return (
+            testbed.monitor.is_strict
+            and not testbed.timeline.find(STALE, since=testbed.timeline.now - SETTLED_S)
+            and process.node.members.is_replica
+            and settings.write_copies > 1
+            and not settings.redis_commit_ms
+        )
 
     @operation
     def hold_primary(self, milliseconds: int) -> None:
