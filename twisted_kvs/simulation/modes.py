@@ -267,7 +267,7 @@ QUEUES = Mode(
         form("trim_in_partition", NODE, DRAW, needs="partition", weight=6),
         form("crash_before_answer", NODE, DRAW, needs="one-way-cut crash", weight=8),
         form("work_stream_apart", NODE, DRAW, needs="partition", weight=12),
-        form("cut_off_worker", NODE, DRAW, needs="partition", weight=8),
+        form("cut_off_worker", NODE, DRAW, needs="partition", weight=20),
     ),
     causes=(
         form(
