@@ -174,23 +174,17 @@ MUTATIONS = (
     Mutation(
         "R43",
         "a replica that lags behind hands out no pops",
-        "return await self._is_readable(pop.receipts[-1])",
+        "return isinstance(read, Read) and bool(read.etag)",
         "return False",
         "tests.protocol.test_pops.AvailabilityTests.test_a_replica_that_gets_no_writes",
     ),
     Mutation(
         "R43",
         "a pop waits for writes that its primary lacks",
-        "self._reads.barrier(read.payload, _AS_REDIS_READ)",
-        "self._reads.barrier(self.past, _AS_REDIS_READ)",
+        "return isinstance(read, Read) and bool(read.etag)",
+        "return (await self._reads.barrier(past, _AS_REDIS_READ)).fresh",
         "tests.protocol.test_pops.AvailabilityTests."
         "test_writes_that_no_node_of_the_side_has",
-        also=(
-            (
-                "if self._expects_push() and await",
-                "self.past = past\n        if self._expects_push() and await",
-            ),
-        ),
     ),
     Mutation(
         "R44",

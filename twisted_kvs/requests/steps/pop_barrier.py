@@ -14,13 +14,12 @@ The worker drops the job as expired, and its node confirms the pop.  So the job 
 
 The ``GET`` cannot wait for the data, because it must be answered in a partition.  But
 the pop can be undone.  So node 2 holds its reply until it has the pop's receipt, and
-all writes that the receipt comes after.  If it cannot get these writes, and its reads
-cannot reach them either, it treats the reply as lost.  The worker then waits on, and
-the primary puts "7" back.
+all writes that the receipt comes after.  If that fails, and its reads reach no replica
+with the receipt, it treats the reply as lost.  The worker then waits on, and the
+primary puts "7" back.
 
 To demand the whole causal payload would stop all pops: after a failover, the payload
-may name writes that no node on this side has.  A receipt comes only after writes that
-its primary had.
+may name writes that no node on this side has.  But a primary always has its receipts.
 
 ``StepRunner`` calls ``is_passed`` for the pops of a Redis client, and ``wait`` if that
 returns False.  An HTTP client needs neither: its read is marked as stale.
@@ -82,13 +81,17 @@ class PopBarrier:
         """Wait for the writes that a pop has seen; False if they are out of reach."""
         if self._expects_push() and await self._fetch(pop, past):
             return True
-        # Hand the pop out if a replica that has the writes still answers.  Otherwise
+        # Hand the pop out if reads still reach a replica with its receipt.  Otherwise
         # the workers of a node that only lags behind would get no job.
+        receipt = pop.receipts[-1]
         try:
-            return await self._is_readable(pop.receipts[-1])
+            read = await self._reads.route_read(
+                Operation.GET, receipt, EMPTY_PAYLOAD, _AS_REDIS_READ, waits=True
+            )
         except KVSError:
             # The client's reads would fail, too, and so show no missing key.
             return True
+        return isinstance(read, Read) and bool(read.etag)
 
     def _expects_push(self) -> bool:
         """Whether this node stores the primary's writes, and clients wait for that."""
@@ -112,12 +115,3 @@ class PopBarrier:
                 return True
         await self._reads.wait_for(past)
         return self._is_stored(pop, past)
-
-    async def _is_readable(self, receipt: str) -> bool:
-        """Whether reads reach a replica with a receipt, and all that it comes after."""
-        read = await self._reads.route_read(
-            Operation.GET, receipt, EMPTY_PAYLOAD, _AS_REDIS_READ, waits=True
-        )
-        if not (isinstance(read, Read) and read.etag):
-            return False
-        return (await self._reads.barrier(read.payload, _AS_REDIS_READ)).fresh
