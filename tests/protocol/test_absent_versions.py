@@ -10,7 +10,7 @@ from tests.selection import slow
 from twisted_kvs.core.gc.key_filter import may_have
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.queries import listing
-from twisted_kvs.requests.feed.events import describe
+from twisted_kvs.requests.feed.key_changes import describe
 from twisted_kvs.storage import api
 
 

@@ -3,14 +3,25 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from tests.selection import slow
-from twisted_kvs.requests.feed import events
-from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
+from twisted_kvs.commands import meter
+from twisted_kvs.commands.families import lists
+from twisted_kvs.core.replica.records import event_records
+from twisted_kvs.requests.feed import events, waiters, watching
+from twisted_kvs.simulation.world.redis_client import (
+    SimulatedRedisClient,
+    encode_command,
+)
 
 from .notifications import PATTERN, told
 from .redis_case import OneNodeCase, RedisCase
+
+
+def send_all(line: SimulatedRedisClient, commands: Iterable[str]) -> None:
+    """Send commands as one pipeline."""
+    line.write(b"".join(encode_command(*one.split()) for one in commands))
 
 
 class EventCase(RedisCase):
@@ -50,11 +61,13 @@ class EventTests(EventCase):
             ("SET k 4 NX",),
             ("DEL k", "k del"),
             ("DEL k other",),
-            (f"RPUSH q a {'b' * 3000}", "q set"),
-            ("LSET q 1 c", "q set"),
+            (f"RPUSH q a {'b' * 3000}", "q rpush"),
+            ("LSET q 1 c", "q lset"),
+            ("LTRIM q 0 9", "q ltrim"),
             ("EXPIRE q 100", "q expire"),
-            ("BLPOP q 1", "q set"),
-            ("RPOP q", "q del"),
+            ("BLPOP q 1", "q lpop"),
+            ("RENAME q r", "q rename_from", "r rename_to"),
+            ("RPOP r", "r rpop", "r del"),
         ):
             self.ask(*command.split())
             self.assert_told(0.05, *expected)
@@ -62,19 +75,20 @@ class EventTests(EventCase):
     def test_values_that_merge(self) -> None:
         """CRDTs have the same events.  An emptied one is deleted, not expired."""
         for command, *expected in (
-            ("HSET h a 1 b 2", "h set"),
+            ("HSET h a 1 b 2", "h hset"),
             ("EXPIRE h 5", "h expire"),
-            ("HDEL h a", "h set"),
-            ("HDEL h b", "h del"),
+            ("HDEL h a", "h hdel"),
+            ("HDEL h b", "h hdel", "h del"),
             ("HDEL h b",),
-            ("SADD s a", "s set"),
+            ("SADD s a", "s sadd"),
+            ("SADD s a",),
             ("DEL s", "s del"),
             ("DEL s",),
-            ("INCR n", "n set"),
+            ("INCR n", "n incrby"),
             ("EXPIRE n 5", "n expire"),
             ("PERSIST n", "n persist"),
             ("EXPIRE n 5", "n expire"),
-            ("INCR n", "n set"),
+            ("INCR n", "n incrby"),
         ):
             self.ask(*command.split())
             self.cluster.advance(0.05)
@@ -87,9 +101,104 @@ class EventTests(EventCase):
         self.cluster.advance(4)
         self.connect(0).ask("INCR", "n")
         self.ask("INCR", "n")
-        self.assert_told(1, "n set")
+        self.assert_told(1, "n incrby")
         self.simulation.injector.heal()
-        self.assert_told(15, "n set")
+        self.assert_told(15, "n incrby")
+
+    def test_one_event_for_each_command(self) -> None:
+        """Commands that share a request and a version each have their event."""
+        commands = (
+            "HSET h a 1 b 2",
+            "SET k 1",
+            "HDEL h b",
+            "SET k 2",
+            "DEL k",
+            "SET k 3",
+        )
+        for at in range(4):
+            line = self.connect(at)
+            line.ask("FLUSHALL")
+            send_all(line, commands)
+            self.assert_told(
+                0.5, "h hset", "k set", "h hdel", "k set", "k del", "k set"
+            )
+
+    def test_a_blocked_client(self) -> None:
+        """The pop of a client that has waited comes after the push."""
+        self.connect(3).send("BLMOVE", "q", "r", "LEFT", "RIGHT", 0)
+        self.assert_told(1)
+        self.ask("LPUSH", "q", "a")
+        self.assert_told(3, "q lpush", "r rpush", "q lpop", "q del")
+
+    def test_a_failed_step(self) -> None:
+        """A transaction that exceeds a limit writes nothing, and has no event."""
+        self.patch(lists, "LENGTH_MAX", 1)
+        commands = "MULTI", "HSET h a 1", "RPUSH q a b", "EXEC", "SADD s a"
+        send_all(self.connect(1), commands)
+        self.assert_told(1, "s sadd")
+
+    def test_a_write_that_loses(self) -> None:
+        """After a partition, the last event of a key says whether it exists."""
+        self.ask("MSET", "a", 1, "b", 1)
+        self.ask("HSET", "h", "x", 1)
+        self.assert_told(1, "a set", "b set", "h hset")
+        self.cluster.network.partition(self.names[:1], self.names[1:])
+        self.cluster.advance(4)
+        alone = self.connect(0).ask
+        alone("DEL", "a", "h")
+        alone("SET", "b", 2)
+        alone("LPUSH", "q", 1)
+        self.cluster.advance(1)
+        self.ask("SET", "a", 2)
+        self.ask("DEL", "b")
+        self.ask("HSET", "h", "y", 1)
+        self.cluster.advance(1)
+        list(map(told, self.lines))
+        self.simulation.injector.heal()
+        self.cluster.advance(15)
+        self.assertEqual(told(self.lines[0]), ["a set", "b del", "h hset"])
+        for line in self.lines[1:]:
+            self.assertEqual(told(line), ["q lpush", "h set"])
+
+    def test_a_reader_that_lags(self) -> None:
+        """It gets the events of a primary's long and short steps in their order."""
+        self.patch(watching, "PIECE_BYTES", 1)
+        self.patch(meter, "SHORT_US_MAX", 500)
+        self.patch(waiters, "WAKE_S", 1.0)
+        many, expected = [word for n in range(2000) for word in (n, n)], []
+        for number in range(3):
+            self.ask("HSET", f"long{number}", *many)
+            self.ask("SADD", f"short{number}", "a")
+            expected += f"long{number} hset", f"short{number} sadd"
+        self.assert_told(10, *expected)
+
+    def test_a_new_primary(self) -> None:
+        """A node that has started after the subscription records events, too."""
+        self.simulation.injector.restart(0)
+        self.cluster.advance(6)
+        for at in (1, 2):
+            self.cluster.kill(self.names[at])
+        self.cluster.advance(6)
+        self.connect(0).ask("HSET", "h", "a", 1)
+        self.cluster.advance(2)
+        self.assertEqual(told(self.lines[3]), ["h hset"])
+
+    def test_no_subscriber(self) -> None:
+        """After the last subscriber has left, no node keeps or sends events."""
+        self.ask("HSET", "h", "a", 1)
+        for line in self.lines:
+            line.hang_up()
+        self.cluster.advance(10)
+        self.ask("HSET", "h", "a", 2)
+        self.cluster.advance(1)
+        for replica in [self.node(at).replica for at in range(4)]:
+            self.assertEqual(replica.event_records.between({}, replica.applied_vv), [])
+
+    def test_too_many_events(self) -> None:
+        """Beyond the limit of a record, each changed key has one event."""
+        self.patch(event_records, "RECORDS_BYTES_MAX", 1000)
+        send_all(self.connect(1), ["MULTI", *["HINCRBY h a 1"] * 10, "EXEC"])
+        self.assert_told(1, "h set")
 
     def test_a_deletion_is_told_once(self) -> None:
         """The compaction of a delete is no event, not even for a later subscriber."""
@@ -209,6 +318,22 @@ class EventTests(EventCase):
         self.assert_told(15, "k del")
 
 
+@slow
+class SubscriptionTests(RedisCase):
+    """One subscriber, at the proxy."""
+
+    def test_it_holds_at_once(self) -> None:
+        """The primary names the event of a command right after the subscription."""
+        self.start(4, k=3)
+        self.cluster.advance(2)
+        ask, line = self.connect(0).ask, self.connect(3)
+        ask("GET", "h")
+        line.ask("PSUBSCRIBE", PATTERN)
+        ask("HSET", "h", "a", 1)
+        self.cluster.advance(1)
+        self.assertEqual(told(line), ["h hset"])
+
+
 class LoneNodeTests(OneNodeCase):
     """A node that runs alone compacts without waiting for others."""
 
@@ -220,6 +345,27 @@ class LoneNodeTests(OneNodeCase):
         self.ask("SET", "k", "v", "PX", 500)
         self.cluster.advance(20)
         self.assertEqual(told(line), ["k set", "k expire", "k expired"])
+
+    def test_classes(self) -> None:
+        """Each event has the class of its command, or that of its value."""
+        line = self.connect()
+        line.ask("PSUBSCRIBE", PATTERN)
+        self.ask("CONFIG", "SET", "notify-keyspace-events", "Kh")
+        send_all(self.connect(), ["SET k 1", "RPUSH q a", "HSET h a 1", "HDEL h a"])
+        self.cluster.advance(1)
+        self.patch(event_records, "RECORDS_BYTES_MAX", 0)
+        send_all(self.connect(), ["SET k 1", "RPUSH q a", "HSET h a 1"])
+        self.cluster.advance(1)
+        self.assertEqual(told(line), ["h hset", "h hdel", "h set"])
+
+    def test_events_that_never_come(self) -> None:
+        """A node refuses to turn them on, and a subscription to them."""
+        reply = self.ask("CONFIG", "SET", "notify-keyspace-events", "AKEm")
+        self.assert_refused(reply, "no keymiss events")
+        reply = self.ask("SUBSCRIBE", "news", "__keyevent@0__:keymiss")
+        self.assert_refused(reply, "no keymiss events")
+        reply = self.ask("PSUBSCRIBE", "__keyevent@*__:overwritten")
+        self.assert_refused(reply, "no overwritten events")
 
     def test_chosen_events(self) -> None:
         """The option notify-keyspace-events chooses events and channels."""

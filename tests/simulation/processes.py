@@ -11,6 +11,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from tests.storage.manual import ManualStorage
+from twisted_kvs.cluster.listeners import EventListeners
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.core.causality import Name, VersionVector
@@ -130,6 +131,7 @@ class Process:
             lost_writes=lost_writes,
             primary_order=primary_order,
             protocol=protocol,
+            listeners=EventListeners(members, protocol, self.replica.event_records),
             transport=self,
         )
         self.sender = DeltaSender(

@@ -8,6 +8,7 @@ from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.committer import Committer
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 
+from .listeners import EventListeners
 from .members import Members, Seeds
 from .protocol import CommonProtocol
 from .view_changes import ViewChanges
@@ -29,3 +30,6 @@ class ClusterParts(Parts):
         self.members = Members(runtime, replica, seeds)
         self.view_changes = ViewChanges(self.members, replica)
         self.protocol = CommonProtocol(runtime, self.members, replica)
+        self.listeners = EventListeners(
+            self.members, self.protocol, replica.event_records
+        )

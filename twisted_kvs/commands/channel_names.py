@@ -7,6 +7,7 @@ import re
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.errors import BadRequest, Forbidden, TooLarge
 from twisted_kvs.core.keys.globs import fixed_bytes
+from twisted_kvs.core.messages.key_events import NEVER_SENT
 
 NAME_BYTES_MAX = 1024
 SHARD = b"__shardchannel__:"
@@ -16,6 +17,7 @@ INVALIDATIONS = b"__redis__:invalidate"
 """Where RESP2 clients get the invalidations that are redirected to them."""
 _EVENT_PREFIXES = (b"__keyspace@", b"__keyevent@")
 _KEYSPACE_PREFIX = re.compile(rb"__keyspace@[0-9]+__:")
+_EVENT_CHANNEL = re.compile(rb"__keyevent@[^_]+__:([a-z_]+)")
 _SENTINEL_CHANNELS = re.compile(rb"[+-][a-z][a-z-]*|__sentinel__:[a-z]*")
 """The pub/sub channels of Redis Sentinel.  Only ``+switch-master`` has messages."""
 
@@ -34,6 +36,13 @@ def hears_events(name: bytes, *, pattern: bool) -> bool:
     return prefix.startswith(_EVENT_PREFIXES) or (
         pattern and any(one.startswith(prefix) for one in _EVENT_PREFIXES)
     )
+
+
+def unsent_event(name: bytes) -> str | None:
+    """Return the event of a ``__keyevent@`` channel or pattern, if no node sends it."""
+    match = _EVENT_CHANNEL.fullmatch(name)
+    event = match[1].decode() if match else None
+    return event if event in NEVER_SENT.values() else None
 
 
 def channel_of(command: str, name: bytes) -> bytes:

@@ -36,6 +36,7 @@ from msgspec.msgpack import decode, encode
 
 from twisted_kvs.core.crdt.contents import Expiries, Items, ValueKind
 from twisted_kvs.core.keys.rows import rows_of
+from twisted_kvs.core.messages.key_events import DERIVED
 from twisted_kvs.core.messages.results import ChangedPages
 from twisted_kvs.core.pages.paths import (
     POSITIONS,
@@ -205,6 +206,7 @@ def patch(keyspace: Keyspace, args: Args) -> Reply:
         keyspace.remove(key, new.kind, gone)
     if _size(items) > _size(old):
         keyspace.access.note_growth()
+    keyspace.notify(key, DERIVED)
     return POSITIONS
 
 

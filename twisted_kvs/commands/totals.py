@@ -32,6 +32,7 @@ from twisted_kvs.core.crdt.contents import (
 )
 from twisted_kvs.core.crdt.hyperloglog import is_hyperloglog, join_strings
 from twisted_kvs.core.crdt.numbers import parse, plus, spell, spell_score
+from twisted_kvs.core.messages.key_events import DERIVED
 from twisted_kvs.core.replica.crdt_editor import process_of
 from twisted_kvs.core.values import VALUE_BYTES_MAX, from_stored, to_stored
 
@@ -79,6 +80,7 @@ def add_earlier(keyspace: Keyspace, args: Args) -> Reply:
     key, value = args.key(), args.take()
     beginning, writes = Beginning(args.integer(), args.take()), args.take() == ADD
     chunk, kind = chunk_of(value), keyspace.kind(key)
+    keyspace.notify(key, DERIVED)
     if kind and kind.is_string and chunk is None:
         return int(_add_string(keyspace, key, value, beginning, writes=writes))
     if isinstance(chunk, CollectionChunk) and kind is chunk.kind:

@@ -94,6 +94,7 @@ class ReplicationParts(Parts):
             self.lost_writes,
             self.primary_order,
             cluster.protocol,
+            cluster.listeners,
             transport,
         )
         self.probes = Probes(runtime, self.messenger)

@@ -1,6 +1,6 @@
 """
 What a node's ports need to know of other nodes: addresses for clients of Sentinel and
-Redis Cluster, and copies of writes for ``WAIT``.
+Redis Cluster, and copies of writes for ``WAIT``.  It also tells them of subscribers.
 """
 
 from __future__ import annotations
@@ -8,11 +8,19 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from attrs import define
+from twisted.internet.defer import (
+    CancelledError,
+    Deferred,
+    DeferredList,
+    ensureDeferred,
+)
 from twisted.internet.task import deferLater
 
+from twisted_kvs.cluster.listeners import EventListeners
 from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.sites import ANSWER_TRIPS
 from twisted_kvs.core.causality import Name, VersionVector, join, leq, own_writes
-from twisted_kvs.core.messages.peer import RedisAddress
+from twisted_kvs.core.messages.peer import Hello, RedisAddress
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.gossip.running import Exchanges
 from twisted_kvs.replication.messaging.messenger import Messenger
@@ -38,6 +46,7 @@ class Peers:
     _probes: Probes
     _pushes: Pushes
     _exchanges: Exchanges
+    listeners: EventListeners
 
     def __attrs_post_init__(self) -> None:
         self.announce = self._messenger.announce
@@ -50,6 +59,24 @@ class Peers:
         """
         is_near = self._members.sites.delay_s(peer) < limit_s
         return is_near and await self._probes.answers(peer, limit_s)
+
+    async def announce_listener(self) -> None:
+        """
+        Tell the live members that this node has a subscriber of keyspace notifications,
+        and wait for their answers.  A member that is silent learns it by gossip.
+        """
+        members, runtime = self._members, self._runtime
+        self.listeners.set_here(listens=True)
+        peers = sorted(members.alive() & members.peers)
+        hello = Hello(self._messenger.header())
+        # Do not share a probe that is under way: it has the old header.
+        probes = [ensureDeferred(self._probes.ask(peer, hello)) for peer in peers]
+        delay_s = max(map(members.sites.delay_s, peers), default=0.0)
+        limit: Deferred[None] = deferLater(
+            runtime.clock, runtime.settings.request_s + ANSWER_TRIPS * delay_s
+        )
+        DeferredList(probes).addCallback(lambda _: limit.cancel())
+        await limit.addErrback(lambda failure: failure.trap(CancelledError))
 
     def redis_address(self, peer: Name) -> RedisAddress | None:
         """Return where a peer takes Redis clients; None if it announces no address."""

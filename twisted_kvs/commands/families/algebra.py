@@ -93,6 +93,7 @@ def store_sets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
     target, sources = args.key(), _sets(keyspace, args.keys())
     names = _combine(args, how, sources)
     keyspace.replace(target, Content(SET, dict.fromkeys(names, b"")))
+    keyspace.notify(target, args.name if names else "del")
     return len(names)
 
 
@@ -223,4 +224,5 @@ def store_zsets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
     scores, _ = _scored(keyspace, args, how, stores=True)
     args.meter.charge(ITEM_US * len(scores))
     keyspace.replace(target, Content(ZSET, score_texts(scores)))
+    keyspace.notify(target, args.name if scores else "del")
     return len(scores)

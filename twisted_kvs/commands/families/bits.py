@@ -144,6 +144,7 @@ def bitop(keyspace: Keyspace, args: Args) -> Reply:
         keyspace.put(target, to_stored(result.to_bytes(length, "little"), length))
     else:
         keyspace.delete(target)
+    keyspace.notify(target, "set" if length else "del")
     return length
 
 
@@ -220,14 +221,18 @@ def _run_fields(string: StringParts, fields: list[_Field], args: Args) -> list[R
     before = bytes(old[start : max(offsets) + 9])
     args.meter.charge_bytes(len(before))
     part = bytearray(before.ljust(max(ends) - start, b"\0"))
-    replies: list[Reply] = []
+    replies, has_changed = list[Reply](), False
     for field in fields:
         offset, width = field.offset - 8 * start, field.width
         current = field.wrapped(_read(part, offset, width))
         new = current if field.action == b"GET" else field.after(current)
         if new is not None and new != current:
             _flip(part, offset, width, (new ^ current) % (1 << width))
+        if new is not None and field.action != b"GET":
+            has_changed |= new != current or len(part) > len(before)
         replies.append(current if field.action == b"SET" and new is not None else new)
     if part != before:
         string.write(start, part, args.value_bytes_max)
+    if has_changed:
+        string.notify("setbit")
     return replies

@@ -84,6 +84,7 @@ def note_consumer(
     if consumer is None:
         keyspace.pops.check_may_pop()
         group.add_consumer(Consumer(name, now_ms, now_ms if is_active else -1))
+        keyspace.notify(group.stream.key, "xgroup-createconsumer")
     elif (
         abs(now_ms - consumer.active_ms) >= ACTIVE_MS
         if is_active
@@ -132,6 +133,7 @@ def xgroup(keyspace: Keyspace, args: Args) -> Reply:
         if not stream.items:
             Removals().store(stream, 0)
         ConsumerGroup.create(stream, name, last, entries_read)
+        keyspace.notify(stream.key, "xgroup-create")
         return OK
     if group is None:
         if action == b"DESTROY":
@@ -162,17 +164,24 @@ def _run_subcommand(
     operands: list[bytes],
     entries_read: int | None,
 ) -> Reply:
+    key = group.stream.key
     if action == b"SETID":
         aliases = {b"$": last_id(group.stream), b"-": 0, b"+": ID_MAX}
         raw = operands[0]
         group.move(aliases[raw] if raw in aliases else parse_id(raw), entries_read)
+        keyspace.notify(key, "xgroup-setid")
         return OK
     if action == b"DESTROY":
         group.destroy()
+        keyspace.notify(key, "xgroup-destroy")
         return 1
+    exists = group.find_consumer(operands[0]) is not None
     if action == b"DELCONSUMER":
-        return group.drop_consumer(operands[0])
-    if group.find_consumer(operands[0]) is not None:
+        pending_count = group.drop_consumer(operands[0])
+        if exists:
+            keyspace.notify(key, "xgroup-delconsumer")
+        return pending_count
+    if exists:
         return 0
     note_consumer(keyspace, group, operands[0], is_active=False)
     return 1

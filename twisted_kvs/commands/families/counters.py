@@ -66,7 +66,9 @@ def incr(keyspace: Keyspace, args: Args, *, sign: int) -> Reply:
         raise RedisError("ERR decrement would overflow")
     offset = keyspace.access.id_offset(key) if amount > 0 else None
     draft = keyspace.draft(key, ValueKind.COUNTER)
-    return _add(draft, ONLY, amount, NO_INTEGER, offset)
+    total = _add(draft, ONLY, amount, NO_INTEGER, offset)
+    keyspace.notify(key, "incrby")
+    return total
 
 
 def hincrby(keyspace: Keyspace, args: Args) -> Reply:
@@ -74,14 +76,17 @@ def hincrby(keyspace: Keyspace, args: Args) -> Reply:
     key, name, amount = args.key(), args.take(), args.integer()
     offset = keyspace.access.id_offset(key) if amount > 0 else None
     draft = keyspace.edit_collection(key, ValueKind.HASH)
-    return _add(draft, name, amount, "ERR hash value is not an integer", offset)
+    total = _add(draft, name, amount, "ERR hash value is not an integer", offset)
+    keyspace.notify(key, "hincrby")
+    return total
 
 
 def incrbyfloat(keyspace: Keyspace, args: Args) -> Reply:
     """INCRBYFLOAT: add a decimal number to a counter, and return the sum."""
-    draft = keyspace.draft(args.key(), ValueKind.COUNTER)
+    draft = keyspace.draft(key := args.key(), ValueKind.COUNTER)
     before = fraction(_text(draft, ONLY), NO_FLOAT)
     draft.count(ONLY, rounded_sum(before, fraction(args.take())))
+    keyspace.notify(key, "incrbyfloat")
     return _sum_shown(args, draft, ONLY)
 
 
@@ -93,6 +98,7 @@ def hincrbyfloat(keyspace: Keyspace, args: Args) -> Reply:
     draft = keyspace.edit_collection(key, ValueKind.HASH)
     before = fraction(_text(draft, name), "ERR hash value is not a float")
     draft.count(name, rounded_sum(before, amount))
+    keyspace.notify(key, "hincrbyfloat")
     return _sum_shown(args, draft, name)
 
 

@@ -9,6 +9,8 @@ from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.core.causality import COUNTER_MAX
 
+from .keys import delete_key
+
 EXPIRES_MAX_US = COUNTER_MAX // 2
 """
 The latest expiry time that is stored, in microseconds since the epoch.  Later ones are
@@ -62,9 +64,10 @@ def expiry_of_options(
 def renew(keyspace: Keyspace, key: str, expires: int | None) -> None:
     """Set the expiry time of a key; None removes its TTL, a past time deletes it."""
     if expires is not None and expires <= keyspace.wall_us:
-        keyspace.delete(key)
+        delete_key(keyspace, key)
     else:
         keyspace.renew(key, expires or 0)
+        keyspace.notify(key, "expire" if expires else "persist")
 
 
 def ttl(keyspace: Keyspace, args: Args, *, unit: TimeUnit) -> Reply:

@@ -201,6 +201,8 @@ class _Search:
         by_distance = self._stores_distance
         members = {name: dist if by_distance else at for dist, name, at in chosen}
         self._keyspace.replace(self._target, Content(ZSET, score_texts(members)))
+        event = "geosearchstore" if self._has_own_target else "georadiusstore"
+        self._keyspace.notify(self._target, event if members else "del")
         return len(members)
 
     def _matches(self) -> Iterator[_Match]:

@@ -6,7 +6,7 @@ from twisted_kvs.commands.args import SYNTAX, Args, wrong_count
 from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.meter import ITEM_US
 from twisted_kvs.commands.replies import OK, RedisError, Reply
-from twisted_kvs.core.crdt.contents import ValueKind
+from twisted_kvs.core.crdt.contents import Items, ValueKind
 
 from .items import as_array, remove
 
@@ -19,7 +19,14 @@ def hset(keyspace: Keyspace, args: Args) -> Reply:
     if len(words) % 2:
         raise wrong_count(args.name)
     fields = dict(zip(words[::2], words[1::2], strict=True))
-    return keyspace.put_items(key, HASH, fields, args.value_bytes_max)
+    return put_fields(keyspace, args, key, fields)
+
+
+def put_fields(keyspace: Keyspace, args: Args, key: str, fields: Items) -> int:
+    """Write fields of a hash with the event ``hset``; return how many are new."""
+    added = keyspace.put_items(key, HASH, fields, args.value_bytes_max)
+    keyspace.notify(key, "hset")
+    return added
 
 
 def hmset(keyspace: Keyspace, args: Args) -> Reply:
@@ -33,7 +40,7 @@ def hsetnx(keyspace: Keyspace, args: Args) -> Reply:
     key, name = args.key(), args.take()
     if name in keyspace.items(key, HASH):
         return 0
-    return keyspace.put_items(key, HASH, {name: args.take()}, args.value_bytes_max)
+    return put_fields(keyspace, args, key, {name: args.take()})
 
 
 def hget(keyspace: Keyspace, args: Args) -> Reply:

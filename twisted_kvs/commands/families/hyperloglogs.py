@@ -40,6 +40,7 @@ def _union(keyspace: Keyspace, keys: list[str]) -> bytes:
 
 def _store(keyspace: Keyspace, key: str, value: bytes) -> None:
     keyspace.draft(key, ValueKind.STRING).put({ONLY: value})
+    keyspace.notify(key, "pfadd")
 
 
 def pfadd(keyspace: Keyspace, args: Args) -> Reply:

@@ -46,6 +46,7 @@ def push(keyspace: Keyspace, args: Args, *, left: bool, may_create: bool) -> Rep
     sequence = keyspace.edit_sequence(key, LIST)
     length = length_after(sequence, len(contents))
     sequence.push(contents, left=left)
+    keyspace.notify(key, "lpush" if left else "rpush")
     return length
 
 
@@ -100,6 +101,7 @@ def lset(keyspace: Keyspace, args: Args) -> Reply:
         _check_repush(keyspace)
         index = sequence.rank(element.position)
         sequence.repush(index, index + 1, content)
+    keyspace.notify(sequence.key, "lset")
     return OK
 
 
@@ -133,6 +135,7 @@ def linsert(keyspace: Keyspace, args: Args) -> Reply:
         _check_repush(keyspace)
         index = sequence.rank(position)
         sequence.repush(index, index, content)
+    keyspace.notify(key, "linsert")
     return length
 
 
@@ -145,6 +148,8 @@ def lrem(keyspace: Keyspace, args: Args) -> Reply:
     if removed:
         keyspace.pops.check_removal(key)
     sequence.remove(removed)
+    if removed:
+        keyspace.notify(key, "lrem")
     return len(removed)
 
 
@@ -162,6 +167,8 @@ def ltrim(keyspace: Keyspace, args: Args) -> Reply:
         keyspace.pops.check_removal(key)
         late = late_for_trim(keyspace.list_reads, sequence, size - len(kept_range))
         sequence.trim(kept_range.start, kept_range.stop, late)
+    if size:
+        keyspace.notify(key, "ltrim")
     return OK
 
 

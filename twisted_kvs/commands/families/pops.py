@@ -117,10 +117,12 @@ def move(keyspace: Keyspace, args: Args) -> Reply:
     # The push comes first, so that a list of one element keeps its TTL when it rotates.
     target_list = keyspace.edit_sequence(target, LIST)
     position = target_list.push([element.content], left=ends[1] == b"LEFT")
+    keyspace.notify(target, "lpush" if ends[1] == b"LEFT" else "rpush")
     if keyspace.wait is not None:
         receipt = Receipt([element.content], left, moved=(target, position))
         keyspace.pops.keep_receipt(source, keyspace.draft(source, LIST), receipt)
     keyspace.edit_sequence(source, LIST).remove([element])
+    keyspace.notify(source, "lpop" if left else "rpop")
     return element.content
 
 
@@ -170,6 +172,7 @@ def _pop_list(keyspace: Keyspace, key: str, count: int, *, left: bool) -> list[b
         keyspace.pops.check_may_pop()
         keyspace.pops.keep_receipt(key, sequence.draft, Receipt(contents, left))
         sequence.remove(elements)
+        keyspace.notify(key, "lpop" if left else "rpop")
     return contents
 
 
@@ -220,10 +223,12 @@ def restore(keyspace: Keyspace, args: Args) -> Reply:
             # Restart the work limit: pushes cost more than pops, and all elements must
             # return.
             keyspace.meter.renew_limit()
+        keyspace.notify(key, "lpush" if receipt.left else "rpush")
     else:
         draft = keyspace.edit_collection(key, ZSET)
         members = zip(receipt.contents, receipt.scores, strict=True)
         draft.put({n: score for n, score in members if n not in draft.shown})
+        keyspace.notify(key, "zadd")
     if is_new and receipt.expires:
         keyspace.renew(key, receipt.expires)
     return len(receipt.contents)
@@ -237,4 +242,6 @@ def _undo_move(keyspace: Keyspace, key: str, position: bytes) -> bool:
     nearest = islice(sequence.walk(position), 1)
     moved = [element for element in nearest if element.position == position]
     sequence.remove(moved)
+    if moved:
+        keyspace.notify(key, "lrem")
     return bool(moved)

@@ -167,6 +167,7 @@ def zrangestore(keyspace: Keyspace, args: Args) -> Reply:
     entries, _ = _select(keyspace, args, None, reverse=False, stores=True)
     items = dict(zip(names_in(entries), texts_of(scores_in(entries)), strict=True))
     keyspace.replace(target, Content(ZSET, items))
+    keyspace.notify(target, "zrangestore" if items else "del")
     return len(entries)
 
 
@@ -185,6 +186,8 @@ def zremrange(keyspace: Keyspace, args: Args, *, by: By) -> Reply:
         keyspace.clear(key, deletes=False)
     else:
         keyspace.remove(key, ZSET, names_in(_entries(args, ranking, ranks)))
+    if ranks:
+        keyspace.notify(key, args.name)
     return len(ranks)
 
 
@@ -199,6 +202,8 @@ def pop_members(
     entries = _entries(args, ranking, range(len(ranking))[::order][:count])
     reply = _with_scores(args, entries)
     keyspace.remove(key, ZSET, names_in(entries))
+    if entries:
+        keyspace.notify(key, "zpopmin" if order > 0 else "zpopmax")
     return reply
 
 

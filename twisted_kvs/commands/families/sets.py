@@ -24,7 +24,9 @@ def members(args: Args, names: Collection[bytes]) -> Shaped:
 def sadd(keyspace: Keyspace, args: Args) -> Reply:
     """SADD: add members to a set, and return how many are new."""
     key, names = args.key(), dict.fromkeys(args.rest(), b"")
-    return keyspace.put_items(key, SET, names, args.value_bytes_max)
+    if added := keyspace.put_items(key, SET, names, args.value_bytes_max):
+        keyspace.notify(key, "sadd")
+    return added
 
 
 def smembers(keyspace: Keyspace, args: Args) -> Reply:
@@ -48,6 +50,8 @@ def spop(keyspace: Keyspace, args: Args) -> Reply:
     items = keyspace.edit_collection(key, SET).shown
     names = sample(keyspace, args, items, 1 if count is None else count)
     keyspace.remove(key, SET, names)
+    if names:
+        keyspace.notify(key, "spop")
     reply = members(args, names)
     return reply if count is not None else names[0] if names else None
 
@@ -63,5 +67,7 @@ def smove(keyspace: Keyspace, args: Args) -> Reply:
         return 0
     if old != new:
         keyspace.remove(old, SET, [name])
-        keyspace.put_items(new, SET, {name: b""}, BYTES_MAX)
+        keyspace.notify(old, "srem")
+        if keyspace.put_items(new, SET, {name: b""}, BYTES_MAX):
+            keyspace.notify(new, "sadd")
     return 1

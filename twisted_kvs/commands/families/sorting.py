@@ -85,6 +85,7 @@ def sort(keyspace: Keyspace, args: Args, *, may_store: bool = True) -> Reply:
     keyspace.delete(options.target)
     if contents := [check_element(args, one or b"") for one in results]:
         keyspace.edit_sequence(options.target, LIST).push(contents, left=False)
+    keyspace.notify(options.target, "sortstore" if contents else "del")
     return len(contents)
 
 

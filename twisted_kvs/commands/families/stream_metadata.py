@@ -188,4 +188,5 @@ def xsetid(keyspace: Keyspace, args: Args) -> Reply:
         if (delivered := id_at(group.cursor.last)) > last:
             keyspace.pops.check_may_pop()
             group.move(delivered, group.cursor.read)
+    keyspace.notify(key, "xsetid")
     return OK

@@ -13,6 +13,7 @@ from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.core.values import from_stored
 
 from .expiry import TIME_OPTIONS, TimeUnit, expiry_of, expiry_of_options, renew
+from .keys import delete_key
 
 _OF_SET = {b"NX": 0, b"XX": 0, b"IFEQ": 1}, {b"GET": 0}, {**TIME_OPTIONS, b"KEEPTTL": 0}
 _READING_OPTIONS = frozenset({b"NX", b"XX", b"IFEQ", b"GET", b"KEEPTTL"})
@@ -56,10 +57,20 @@ def set_(keyspace: Keyspace, args: Args) -> Reply:
     if b"IFEQ" in options and [_shown(args, keyspace.get(key))] != options[b"IFEQ"]:
         return _shown(args, before)
     if 0 < expires <= keyspace.wall_us:
-        keyspace.delete(key)
+        delete_key(keyspace, key)
+    elif keep_ttl:
+        keyspace.put(key, value, keyspace.expiry(key) or 0)
+        keyspace.notify(key, "set")
     else:
-        keyspace.put(key, value, (keyspace.expiry(key) or 0) if keep_ttl else expires)
+        _put(keyspace, key, value, expires)
     return _shown(args, before) if has_get else OK
+
+
+def _put(keyspace: Keyspace, key: str, value: bytes, expires: int = 0) -> None:
+    keyspace.put(key, value, expires)
+    keyspace.notify(key, "set")
+    if expires:
+        keyspace.notify(key, "expire")
 
 
 def needs_of_set(words: Sequence[bytes]) -> StepKind:
@@ -74,7 +85,7 @@ def needs_of_set(words: Sequence[bytes]) -> StepKind:
 def setex(keyspace: Keyspace, args: Args, *, unit: TimeUnit) -> Reply:
     """SETEX, PSETEX: write a string with a TTL."""
     key, expires = args.key(), expiry_of(keyspace, args, args.take(), unit)
-    keyspace.put(key, args.value(keyspace.converted), expires)
+    _put(keyspace, key, args.value(keyspace.converted), expires)
     return OK
 
 
@@ -82,7 +93,7 @@ def getset(keyspace: Keyspace, args: Args) -> Reply:
     """GETSET: write a string, and return the previous value."""
     key, value = args.key(), args.value(keyspace.converted)
     before = keyspace.get(key)
-    keyspace.put(key, value)
+    _put(keyspace, key, value)
     return _shown(args, before)
 
 
@@ -90,14 +101,15 @@ def getdel(keyspace: Keyspace, args: Args) -> Reply:
     """GETDEL: delete a key, and return its string value."""
     key = args.key()
     stored = keyspace.get(key)
-    keyspace.delete(key)
+    delete_key(keyspace, key)
     return _shown(args, stored)
 
 
 def delifeq(keyspace: Keyspace, args: Args) -> Reply:
     """DELIFEQ: delete a key if it has a certain string value."""
     key, expected = args.key(), args.take()
-    return int(_shown(args, keyspace.get(key)) == expected and keyspace.delete(key))
+    is_equal = _shown(args, keyspace.get(key)) == expected
+    return int(is_equal and delete_key(keyspace, key))
 
 
 def getex(keyspace: Keyspace, args: Args) -> Reply:
@@ -116,25 +128,26 @@ def getex(keyspace: Keyspace, args: Args) -> Reply:
     return _shown(args, stored)
 
 
-def _pairs(keyspace: Keyspace, args: Args) -> dict[str, bytes]:
+def _pairs(keyspace: Keyspace, args: Args) -> list[tuple[str, bytes]]:
     if len(args) % 2:
         raise wrong_count(args.name)
-    return {args.key(): args.value(keyspace.converted) for _ in range(len(args) // 2)}
+    return [(args.key(), args.value(keyspace.converted)) for _ in range(len(args) // 2)]
 
 
 def mset(keyspace: Keyspace, args: Args) -> Reply:
     """MSET: write the string values of several keys."""
     pairs = _pairs(keyspace, args)
-    for key in keyspace.prefetching(list(pairs)):
-        keyspace.put(key, pairs[key])
+    keys = keyspace.prefetching([key for key, _ in pairs])
+    for key, (_, value) in zip(keys, args.meter.each(pairs), strict=True):
+        _put(keyspace, key, value)
     return OK
 
 
 def msetnx(keyspace: Keyspace, args: Args) -> Reply:
     """MSETNX, SETNX: write string values only if none of the keys exists."""
     pairs = _pairs(keyspace, args)
-    if any(keyspace.has(key) for key in keyspace.prefetching(list(pairs))):
+    if any(map(keyspace.has, keyspace.prefetching([key for key, _ in pairs]))):
         return 0
-    for key in args.meter.each(pairs):
-        keyspace.put(key, pairs[key])
+    for key, value in args.meter.each(pairs):
+        _put(keyspace, key, value)
     return 1

@@ -58,6 +58,10 @@ class StringParts:
         self._keyspace.put_changed(self._key, new, exists=self.exists)
         return max(end, length)
 
+    def notify(self, event: str) -> None:
+        """Name the keyspace event of the command."""
+        self._keyspace.notify(self._key, event)
+
 
 def span(first: int, last: int, length: int) -> range:
     """
@@ -90,8 +94,11 @@ def append(keyspace: Keyspace, args: Args) -> Reply:
     if string.exists and not part:
         # Write nothing.  Spring Session sends this, and a write could undo a concurrent
         # logout.
-        return len(string.content)
-    return string.write(len(string.content), part, args.value_bytes_max)
+        length = len(string.content)
+    else:
+        length = string.write(len(string.content), part, args.value_bytes_max)
+    string.notify("append")
+    return length
 
 
 def setrange(keyspace: Keyspace, args: Args) -> Reply:
@@ -102,4 +109,6 @@ def setrange(keyspace: Keyspace, args: Args) -> Reply:
     string = StringParts(keyspace, key)
     if not part:
         return len(string.content)
-    return string.write(offset, part, args.value_bytes_max)
+    length = string.write(offset, part, args.value_bytes_max)
+    string.notify("setrange")
+    return length

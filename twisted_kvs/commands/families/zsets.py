@@ -9,7 +9,7 @@ from itertools import takewhile
 
 from twisted_kvs.commands.args import SYNTAX, Args, wrong_count
 from twisted_kvs.commands.floats import score, scores, texts_of
-from twisted_kvs.commands.keyspace.keyspace import ItemsDraft, Keyspace
+from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.keyspace.pages import PagedItems
 from twisted_kvs.commands.meter import ITEM_US
 from twisted_kvs.commands.replies import RedisError, Reply, Shape, Shaped
@@ -31,13 +31,16 @@ def zadd(keyspace: Keyspace, args: Args) -> Reply:
     if b"INCR" in flags:
         amount = score(words[0])
         keyspace.access.check_first_run()
-        return _increment(keyspace.edit_collection(key, ZSET), words[1], amount, flags)
+        return _increment(keyspace, key, words[1], amount, flags)
     given = zip(words[1::2], scores(words[::2], args.meter), strict=True)
     items = keyspace.edit_collection(key, ZSET).shown
     args.meter.charge(ITEM_US * (len(words) // 2) * (2 if flags else 1))
-    written, changed = _allowed(items, given, flags) if flags else (dict(given), 0)
+    compares = flags or keyspace.notices is not None
+    written, changed = _allowed(items, given, flags) if compares else (dict(given), 0)
     limit = args.value_bytes_max
     added = keyspace.put_items(key, ZSET, score_texts(written), limit) if written else 0
+    if changed:
+        keyspace.notify(key, "zadd")
     return changed if b"CH" in flags else added
 
 
@@ -88,8 +91,9 @@ def _allows(flags: set[bytes], old: float | None, new: float) -> bool:
 
 
 def _increment(
-    draft: ItemsDraft, name: bytes, amount: float, flags: set[bytes]
+    keyspace: Keyspace, key: str, name: bytes, amount: float, flags: set[bytes]
 ) -> Reply:
+    draft = keyspace.edit_collection(key, ZSET)
     text = draft.shown.get(name)
     old = None if text is None else float(text)
     new = amount if old is None else old + amount
@@ -102,13 +106,15 @@ def _increment(
     else:
         is_integer = new.is_integer() and abs(new) < 2**53
         draft.count(name, int(new) if is_integer else Decimal(repr(new)))
+    if new != old:
+        keyspace.notify(key, "zincr")
     return new
 
 
 def zincrby(keyspace: Keyspace, args: Args) -> Reply:
     """ZINCRBY: add to the score of a sorted-set member, and return the new score."""
     key, amount, name = args.key(), score(args.take()), args.take()
-    return _increment(keyspace.edit_collection(key, ZSET), name, amount, set())
+    return _increment(keyspace, key, name, amount, set())
 
 
 def zmscore(keyspace: Keyspace, args: Args) -> list[Reply]:

@@ -17,6 +17,7 @@ import msgspec
 from twisted_kvs.core.causality import EMPTY, Actor, VersionVector, join, leq
 from twisted_kvs.core.gc.fence import Fence
 from twisted_kvs.core.gc.retired_actors import NO_RETIRED, Retired
+from twisted_kvs.core.messages.key_events import EventRecord
 from twisted_kvs.core.messages.requests import Executed
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.versions import Version
@@ -151,6 +152,7 @@ class Stage:
     """Whether the stage has a single seal of a client's key."""
     executed: list[Executed] = field(default_factory=list)
     """The requests that made the delta's versions, to recognise retries."""
+    events: list[EventRecord] = field(default_factory=list)
     staged: dict[Actor, int] = field(default_factory=dict)
     """Covers the versions received so far; a resumed delta leaves them out."""
     last: Actor | None = None

@@ -112,6 +112,7 @@ class Staging:
             floor=delta.floor,
             fence=Fence(delta.claim) if delta.full else None,
             executed=delta.executed,
+            events=delta.events,
             cuts=delta.cuts,
             folded=delta.folded,
         )
@@ -147,7 +148,7 @@ class Staging:
         stage.base = join(stage.base, delta.base)
         stage.claim, stage.floor = delta.claim, delta.floor
         stage.lamport, stage.executed = delta.lamport, delta.executed
-        stage.cuts = delta.cuts
+        stage.cuts, stage.events = delta.cuts, delta.events
         stage.last, fence = None, stage.fence
         if not (
             fence

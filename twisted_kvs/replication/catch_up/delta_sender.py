@@ -348,5 +348,6 @@ class DeltaSender:
             versions=versions,
             floor=frontier.floor,
             executed=self._replica.executed.between(base, frontier.vv),
+            events=self._replica.event_records.between(base, frontier.vv),
             cuts=dict(frontier.cuts),
         )

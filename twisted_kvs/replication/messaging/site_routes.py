@@ -78,6 +78,7 @@ def is_small(delta: Delta) -> bool:
     """Whether a delta may be sent between sites without the lock."""
     size = sum([len(v.key) + len(v.value or b"") for v in delta.versions])
     entries = len(delta.versions) + len(delta.executed)
+    size += sum([len(key) for record in delta.events for key, _ in record.events])
     return size + entries * ENTRY_BYTES <= SMALL_BYTES
 
 

@@ -1,25 +1,20 @@
 """
-Gives subscribers at any node the keyspace notifications (set, del, expired) of Redis.
+Gives subscribers at any node the keyspace notifications of Redis.
 
 Redis sends an event when it runs a command.  Here the command may have run at another
-node, and its write may arrive much later, after a partition.  So the events are derived
-from the change feed, which reports every changed key at any replica.
+node, and its write may arrive much later, after a partition.  A subscriber that got
+"hset" before the write would read the old hash.  So a replica reports a change when it
+commits the write.
 
-But the feed shows only the current state of a key, and a subscriber expects more::
-
-    command         the feed shows       from that alone    expected
-    SET k 1         k = 1                set                set
-    EXPIRE k 100    k = 1, with a TTL    set, expire        expire
-    PERSIST k       k = 1                set                persist
-
-So while there are readers, a replica compares each key before and after a commit, and
-remembers the events.  For a write that it does not remember, it falls back on the
-state.  So it does if the comparisons of one commit would load too many long values.
+While clients listen, it remembers the events of its last commits: those that came with
+the writes (``command_events.py``), or else those that a comparison of the key shows
+(``key_changes.py``).  A reader follows these commits.  For writes that are not
+remembered, it scans the change feed, and the events are inferred from the keys' state.
+So they are if the comparisons of one commit would load too many long values.
 
 An expiry is no write, so ``expired`` comes from the store's index of expiry times.  It
 is sent 0.25 s late: another node may have run ``EXPIRE k 100`` just before the end, and
-that write may still be on its way.  The expiry of hash fields is reported with the
-write that drops them.
+that write may still be on its way.
 
 ``Assembly`` calls ``KeyEvents.committed`` after each commit.  ``Watches`` calls
 ``KeyEvents.read`` for each page (batch of changes) that the Redis port reads.
@@ -31,34 +26,27 @@ The examples are ``test_commands`` and ``test_a_change_just_before_the_end``, in
 ``tests/resp/test_notifications.py``.  See
 ``docs/internals/protocol/redis-commands.md``.
 
-Rules: R26, feed; R31, renewals; R32, join; R36, pub/sub and keyspace notifications;
-R63, TTLs of fields.
+Rules: R26, feed; R31, renewals; R36, pub/sub and keyspace notifications.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterator
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from itertools import takewhile
 from typing import NamedTuple
 
-from msgspec.structs import replace
-
+from twisted_kvs.cluster.listeners import EventListeners
 from twisted_kvs.core import unread
-from twisted_kvs.core.causality import Dot, VersionVector, covers, leq
-from twisted_kvs.core.crdt.contents import content_of, has_field_ttls
-from twisted_kvs.core.crdt.field_ttls import key_expiry, unexpired
-from twisted_kvs.core.crdt.state import State
-from twisted_kvs.core.errors import ValueDamaged
+from twisted_kvs.core.causality import EMPTY, Dot, VersionVector, covers, join, leq
 from twisted_kvs.core.gc.clears import kept
 from twisted_kvs.core.keys.rows import is_internal
+from twisted_kvs.core.messages.key_events import EventRecord, KeyEvent
 from twisted_kvs.core.messages.requests import ExpiryCursor
-from twisted_kvs.core.messages.results import EventName, KeyEvent
-from twisted_kvs.core.queries.feed import EXAMINED_MAX, FeedPage
-from twisted_kvs.core.replica.operations.eviction import is_eviction
+from twisted_kvs.core.queries.feed import EXAMINED_MAX, Feed, FeedCursor, FeedPage
+from twisted_kvs.core.queries.listing import join_upto
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
-from twisted_kvs.core.values import DAMAGED, merges
 from twisted_kvs.core.versions import (
     Load,
     Outline,
@@ -72,6 +60,9 @@ from twisted_kvs.runtime.environment import Runtime
 from twisted_kvs.storage.api import START, Cursor, Expiry
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 
+from .command_events import Compared, RecordedWrites, with_commands
+from .key_changes import KeyChange, change_by, describe, shown_expiry
+
 EXPIRY_S = 0.1
 """How often a reader of keyspace events asks which values have expired."""
 GRACE_US = 250_000
@@ -83,166 +74,48 @@ CHANGES_BYTES_MAX, CHANGE_BYTES = 8 * 2**20, 250
 """The memory limit for the recorded changes, and the estimated overhead of one change
 in addition to its key."""
 
+PAGE_CHANGES = 5000
+"""A page of remembered commits is full with this many changes."""
 
-class KeyChange(NamedTuple):
-    """
-    What a write has done to its key, in terms of keyspace events.
 
-    For the ``EXPIRE k 100`` of the example, ``names`` is ``("expire",)``, and
-    ``expires`` is the wall-clock time 100 s later, in microseconds.  ``dot`` is the id
-    of the write.
-    """
+class _Remembered(NamedTuple):
+    """The changes of one commit."""
 
-    dot: Dot
-    key: str
-    names: tuple[EventName, ...] = ()
-    lapsed: int = 0
-    """When the value before the write had expired; 0 if it had not."""
-    expires: int = 0
-    """When the value that the write has set or renewed expires; 0: never."""
-    late: KeyChange | None = None
-    """The events for a reader that has already been sent ``expired``, if the old value
-    expired while the write was on its way."""
+    before: VersionVector
+    after: VersionVector
+    """The version vectors before and after the commit."""
+    upto: VersionVector
+    """Covers its versions and their pasts."""
+    records: list[EventRecord]
+    changes: list[KeyChange]
+    is_complete: bool
+    """Whether ``changes`` has all changes of keys; if not, a reader must scan."""
+
+    @property
+    def size_bytes(self) -> int:
+        size = CHANGE_BYTES * (1 + len(self.records) + len(self.changes))
+        return size + sum([len(change.key) for change in self.changes])
 
 
 class _LoadsTooMuch(Exception):
     """The events of a commit have loaded all that they may."""
 
 
-def describe(
-    dot: Dot, before: Outlines, after: Outlines, wall_us: int, load: Load
-) -> KeyChange:
-    """Return the events of a write, from its key's siblings before and after."""
-    old, new = winner(before, load), winner(after, load)
-    assert new is not None, "a write leaves a version"
-    if not (old and has_field_ttls(old.value)):
-        return _describe(
-            dot, old, _with_key_ttl(new, load), after, wall_us=wall_us, load=load
-        )
-    key = _with_key_ttl(old, load)
-    change = _describe(
-        dot, key, _with_key_ttl(new, load), after, wall_us=wall_us, load=load
-    )
-    if key.is_over(wall_us):
-        if old.expires == key.expires:
-            return change
-        # The last field has expired before the key's TTL, and no event has said so.
-        rest = KeyChange(dot, new.key) if new.is_over(wall_us) else change
-        return rest._replace(names=("hexpired", "del", *rest.names), lapsed=0)
-    if old.is_over(wall_us) and new.is_over(0):
-        return change._replace(names=("hexpired", "del"))
-    if merges(new.value) and _expired_at(load(new)) > _expired_at(load(old)):
-        return change._replace(names=("hexpired", *change.names))
-    return change
-
-
-def _with_key_ttl(version: Outline, load: Load) -> Outline:
-    """Return a version with the expiry of its key's TTL, not that of its last field."""
-    if version.is_over(0) or not has_field_ttls(version.value):
-        return version
-    whole = load(version)
-    return replace(whole, expires=key_expiry(whole.value, whole.expires))
-
-
-def _key_expiry(siblings: Outlines, load: Load) -> int:
-    """Return when a key expires by its own TTL; 0 if never, or its fields end first."""
-    shown = visible(siblings, load=load)
-    if shown is None or _with_key_ttl(shown, load).expires != shown.expires:
-        return 0
-    return shown.expires
-
-
-def _expired_at(version: Version) -> int:
-    """Return when a write of a hash last found expired fields."""
-    return 0 if version.value == DAMAGED else State.of(version.value).history.expired_at
-
-
-def _describe(
-    dot: Dot,
-    old: Outline | None,
-    new: Outline,
-    after: Outlines,
-    *,
-    wall_us: int,
-    load: Load,
-) -> KeyChange:
-    """
-    Return the events of a write, from the version that its key shows before and after.
-
-    :param old: the winner among the siblings before the write.
-    :param new: the winner among ``after``.
-    """
-    if old and old.expires == new.expires and _is_same_write(old, new, load):
-        return KeyChange(dot, new.key)
-    old_value = None if old is None or old.is_over(wall_us) else old
-    lapsed = old.expires if old and not old_value and not old.is_over(0) else 0
-    if new.is_over(0):  # A tombstone or an emptied CRDT, whatever the time.
-        if old_value and is_eviction(old_value, load(new), wall_us):
-            return KeyChange(dot, new.key, ("evicted",))
-        # Send "del" even without an old value: a value may have been written and
-        # deleted within the commit.
-        is_second = old is not None and any(one.dot == old.dot for one in after)
-        is_deleted = old_value or not (new.is_seal or lapsed or is_second)
-        return KeyChange(dot, new.key, ("del",) if is_deleted else (), lapsed)
-    names: list[EventName] = [] if old_value else ["new"]
-    if not (old_value and _is_same_write(old_value, new, load)):
-        names.append("set")
-    elif not new.expires:
-        names.append("persist")
-    if new.expires and not (old_value and old_value.expires == new.expires):
-        names.append("expire")
-    return KeyChange(dot, new.key, tuple(names), lapsed, new.expires)
-
-
-def _is_same_write(old: Outline, new: Outline, load: Load) -> bool:
-    """Return whether two versions are the same write, apart from the TTL."""
-    if new.ts - old.ts not in (0, 1):  # See ``shown_among``.
-        return False
-    if old.dot == new.dot and old.value is new.value:
-        return True
-    if old.length != new.length and not has_crdt((old, new)):
-        return False
-    one, other = load(old), load(new)
-    if one.value == other.value or one.value is None or other.value is None:
-        return one.value == other.value
-    try:
-        if has_field_ttls(one.value):
-            left = unexpired(one.value, _expired_at(other))
-            return left == content_of(other.value).items
-        return content_of(one.value) == content_of(other.value)
-    except ValueDamaged:
-        return False
-
-
-def _change_by(
-    write: Version, before: Outlines, after: Outlines, wall_us: int, load: Load
-) -> KeyChange:
-    """
-    Return the events of a committed write.  If it was made before the old value
-    expired, but is committed after that, it gets both descriptions; ``KeyEvents.read``
-    chooses one for each reader.
-    """
-    change = describe(write.dot, before, after, wall_us, load)
-    # A seal, compaction's tombstone, always has the lowest timestamp.
-    if not write.is_seal and write.ts < change.lapsed:
-        in_time = describe(write.dot, before, after, write.ts, load)
-        # The version that frees an expired value has an earlier timestamp, too.  It is
-        # no late write, and must not be reported as an eviction.
-        if in_time.names != ("evicted",):
-            return in_time._replace(late=change)
-    return change
-
-
 class KeyEvents:
     """Records the changes of recent commits, and turns feed pages into events."""
 
     def __init__(
-        self, runtime: Runtime, replica: Replica, storage: SqliteStorage
+        self,
+        runtime: Runtime,
+        replica: Replica,
+        storage: SqliteStorage,
+        listeners: EventListeners,
     ) -> None:
         self._runtime, self._replica, self._storage = runtime, replica, storage
-        self._commits: deque[tuple[VersionVector, list[KeyChange]]] = deque()
-        """For each recent commit: the version vector after it, and its changes of
-        keys."""
+        self._listeners = listeners
+        self._commits: deque[_Remembered] = deque()
+        self._vv = replica.durable.vv
+        """The version vector after the last commit."""
         self._size_bytes = 0
         self._wanted_until = -1.0
 
@@ -251,22 +124,89 @@ class KeyEvents:
         return self._runtime.now() <= self._wanted_until
 
     def committed(self, commit: Commit) -> None:
-        """Record the changes of a durable commit, if there are readers."""
-        if not self.has_readers:
+        """Record the changes of a durable commit, if a reader may ask for them."""
+        before, self._vv = self._vv, commit.state.vv
+        # Record without a reader, too: a proxy turns to this replica if another dies.
+        if commit.forget_all or not (self._listeners.exist or self.has_readers):
             self._commits.clear()
             self._size_bytes = 0
-        elif commit.insert:
-            self._commits.append((commit.state.vv, self._changes(commit)))
-            self._size_bytes += _size(self._commits[-1][1])
+        elif commit.insert or before != self._vv:
+            self._commits.append(self._remember(commit, before))
+            self._size_bytes += self._commits[-1].size_bytes
             while self._size_bytes > CHANGES_BYTES_MAX:
-                self._size_bytes -= _size(self._commits.popleft()[1])
+                self._size_bytes -= self._commits.popleft().size_bytes
 
-    def _changes(self, commit: Commit) -> list[KeyChange]:
-        durable, values = (
-            self._replica.antichains.durable,
-            self._replica.antichains.values,
-        )
-        wall_us = self._runtime.wall_us()
+    def _remember(self, commit: Commit, before: VersionVector) -> _Remembered:
+        antichains, after = self._replica.antichains, commit.state.vv
+        records = self._replica.event_records.between(before, after)
+        written: Sequence[Outline] = commit.insert
+        if commit.validate:
+            # A stage may have any number of keys, so look only at those with events.
+            keys = [*dict.fromkeys(key for one in records for key, _ in one.events)]
+            antichains.prepare(keys)
+            siblings = [one for key in keys for one in antichains.durable(key)]
+            written = [*written, *[v for v in siblings if not covers(before, v.dot)]]
+        recorded = RecordedWrites(records)
+        compared, others, is_complete = self._compare(commit, written, recorded)
+        changes = with_commands(records, compared) + others
+        is_complete = is_complete and not commit.validate
+        upto = join_upto([commit.insert])
+        return _Remembered(before, after, upto, records, changes, is_complete)
+
+    def _compare(
+        self, commit: Commit, written: Sequence[Outline], recorded: RecordedWrites
+    ) -> tuple[dict[str, Compared], list[KeyChange], bool]:
+        """
+        Compare the written keys before and after a commit.
+
+        :returns: the comparisons; a change without events for each further write that
+            has no record; and whether all keys were compared.
+        """
+        antichains, wall_us = self._replica.antichains, self._runtime.wall_us()
+        load = self._limited_load(commit)
+        removed: defaultdict[str, list[Outline]] = defaultdict(list)
+        for old in commit.removed:
+            removed[old.key].append(old)
+        sealed = [seal for bulk in commit.bulk_seals for seal in bulk.seals()]
+        unstored: dict[str, Outlines] = {seal.key: (seal,) for seal in sealed}
+        by_key: defaultdict[str, list[Outline]] = defaultdict(list)
+        for version in (*written, *sealed):
+            if not is_internal(version.key):
+                by_key[version.key].append(version)
+        compared, others, is_complete = dict[str, Compared](), list[KeyChange](), True
+        for key, new in by_key.items():
+            after, dots = (
+                antichains.durable(key) or unstored.get(key, ()),
+                {one.dot for one in new},
+            )
+            gone = kept(antichains.clears.durable, key, (*removed[key],))
+            before = (*[one for one in after if one.dot not in dots], *gone)
+            unrecorded = [one for one in new if one.dot not in recorded]
+            try:
+                if after:
+                    change = change_by(new[0], before, after, wall_us, load)
+                    compared[key] = Compared(
+                        _without_new(change) if commit.validate else change,
+                        had_value=visible(before, wall_us=wall_us, load=load)
+                        is not None,
+                        is_recorded=len(unrecorded) < len(new)
+                        and all(one.is_seal for one in unrecorded),
+                        is_contested=key in commit.contested
+                        or sum([not one.is_seal for one in after]) > 1,
+                    )
+            except _LoadsTooMuch:
+                is_complete = False
+            else:
+                others += [
+                    KeyChange(one.dot, key)
+                    for one in unrecorded
+                    if one is not new[0] or not after
+                ]
+        return compared, others, is_complete
+
+    def _limited_load(self, commit: Commit) -> Load:
+        """Return a function that loads values, or raises ``_LoadsTooMuch``."""
+        values = self._replica.antichains.values
         # A new TTL is compared with the old value, and perhaps with a sibling.
         limit = values.loaded_bytes + unread.LOADED_BYTES_MAX
         limit += 2 * sum([one.length for one in commit.insert])
@@ -276,26 +216,34 @@ class KeyEvents:
                 raise _LoadsTooMuch
             return values.load(outline)
 
-        removed: defaultdict[str, list[Outline]] = defaultdict(list)
-        for old in commit.removed:
-            removed[old.key].append(old)
-        sealed = [seal for bulk in commit.bulk_seals for seal in bulk.seals()]
-        unstored: dict[str, Outlines] = {seal.key: (seal,) for seal in sealed}
-        written = *commit.insert, *sealed
-        new_dots, changes, keys = {one.dot for one in written}, [], set()
-        for version in written:
-            key = version.key
-            if is_internal(key):
-                continue
-            if key in keys or not (after := durable(key) or unstored.get(key)):
-                changes.append(KeyChange(version.dot, key))
-                continue
-            keys.add(key)
-            gone = kept(self._replica.antichains.clears.durable, key, (*removed[key],))
-            before = (*[one for one in after if one.dot not in new_dots], *gone)
-            with suppress(_LoadsTooMuch):
-                changes.append(_change_by(version, before, after, wall_us, load))
-        return changes
+        return load
+
+    def remembered_page(self, feed: Feed) -> FeedPage | None:
+        """
+        Move a reader past the next commits; return None if they are not remembered.
+
+        A scan of the feed goes by writer, so it would reorder the events of a failover.
+        """
+        since, vv = feed.checkpoint, self._replica.durable.vv
+        if since is None or feed.lacks(vv):
+            return None
+        done, upto, count = since.done, EMPTY, 0
+        for commit in self._commits_after(done):
+            if count >= PAGE_CHANGES or not (
+                commit.is_complete and leq(commit.before, done)
+            ):
+                break
+            done, upto = join(done, commit.after), join(upto, commit.upto)
+            count += 1 + len(commit.changes)
+        if not count:
+            return None
+        since = since._replace(done=done, seen=vv)
+        feed.jump_to(FeedCursor(since, None))
+        return FeedPage(False, [], since, leq(vv, done), upto, {})
+
+    def _commits_after(self, done: VersionVector) -> list[_Remembered]:
+        newer = takewhile(lambda one: not leq(one.after, done), reversed(self._commits))
+        return list(newer)[::-1]
 
     def read(
         self, page: FeedPage, done: VersionVector, cursor: ExpiryCursor
@@ -319,7 +267,9 @@ class KeyEvents:
             change = one.late if one.late and has_sent_expired else one
             if cursor.is_ahead(change.lapsed):
                 events.append(KeyEvent(change.key, "expired"))
-            events += [KeyEvent(change.key, name) for name in change.names]
+            events += [
+                KeyEvent(change.key, name, change.set_class) for name in change.names
+            ]
             if change.expires and not cursor.is_ahead(change.expires):
                 events.append(KeyEvent(change.key, "expired"))
         if page.live:
@@ -333,18 +283,22 @@ class KeyEvents:
         def is_new(dot: Dot) -> bool:
             return covers(page.checkpoint.done, dot) and not covers(done, dot)
 
-        remembered: list[KeyChange] = []
-        for vv, changes in reversed(self._commits):
-            if leq(vv, done):
-                break
-            remembered += [one for one in reversed(changes) if is_new(one.dot)]
+        reached = page.checkpoint.done
+        commits = [
+            one for one in self._commits_after(done) if not leq(reached, one.before)
+        ]
+        remembered = [
+            one for commit in commits for one in commit.changes if is_new(one.dot)
+        ]
+        if not page.keys:
+            return remembered
         known = {change.dot for change in remembered}
-        inferred = _infer(
+        recorded = RecordedWrites(one for commit in commits for one in commit.records)
+        return remembered + _infer(
             page,
-            lambda dot: is_new(dot) and dot not in known,
+            lambda dot: is_new(dot) and dot not in known and dot not in recorded,
             self._replica.antichains.values.load,
         )
-        return [*reversed(remembered), *inferred]
 
     def _expired(
         self, cursor: ExpiryCursor, wall_us: int
@@ -361,7 +315,7 @@ class KeyEvents:
         limit = values.loaded_bytes + unread.LOADED_BYTES_MAX
         after = ExpiryCursor(cursor.upto_us, cursor.upto_us)
         for count, (position, key) in enumerate(found, 1):
-            if _key_expiry(antichains.durable(key), values.load) == position.expires:
+            if shown_expiry(antichains.durable(key), values.load) == position.expires:
                 keys.append(key)
             if count == EXAMINED_MAX or values.loaded_bytes > limit:
                 after = ExpiryCursor(cursor.done_us, cursor.upto_us, *position)
@@ -384,7 +338,7 @@ class KeyEvents:
             is_due = cursor.upto_us < expires <= upto_us
             if (
                 is_due
-                and _key_expiry(antichains.applied(key), antichains.values.load)
+                and shown_expiry(antichains.applied(key), antichains.values.load)
                 != expires
             ):
                 upto_us = expires - 1
@@ -406,7 +360,7 @@ class KeyEvents:
                 one.expires and (is_merged or after_us < one.expires <= upto_us)
                 for one in siblings
             ):
-                yield key, _key_expiry(siblings, antichains.values.load)
+                yield key, shown_expiry(siblings, antichains.values.load)
 
     def _read_expiries(self, cursor: ExpiryCursor) -> list[tuple[Expiry, str]]:
         below, found = Expiry(cursor.below_us, Cursor(cursor.below_dot)), []
@@ -434,11 +388,10 @@ def _infer(
             continue
         parts = siblings if has_crdt(siblings) else (shown,)
         if any(is_unknown(one.dot) and not one.is_seal for one in parts):
-            change = describe(shown.dot, (), siblings, 0, load)
-            names = tuple([name for name in change.names if name != "new"])
-            changes.append(change._replace(names=names))
+            changes.append(_without_new(describe(shown.dot, (), siblings, 0, load)))
     return changes
 
 
-def _size(changes: list[KeyChange]) -> int:
-    return sum([CHANGE_BYTES + len(change.key) for change in changes])
+def _without_new(change: KeyChange) -> KeyChange:
+    """Return a change of which it is unknown whether the key had a value before."""
+    return change._replace(names=tuple([one for one in change.names if one != "new"]))

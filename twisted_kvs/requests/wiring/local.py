@@ -79,6 +79,7 @@ class LocalParts(Parts):
             replication.primary_order,
             routing.in_flight,
             self.early_shortcuts,
+            cluster.listeners,
         )
         self.parts = node_parts(
             runtime,

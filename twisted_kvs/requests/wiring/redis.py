@@ -141,4 +141,5 @@ class RedisParts(Parts):
             replication.probes,
             replication.pushes,
             replication.exchanges,
+            cluster.listeners,
         )

@@ -14,7 +14,8 @@ from typing import TypeAlias
 
 from msgspec.structs import replace
 
-from twisted_kvs.core.causality import VersionVector, covers, join, leq
+from twisted_kvs.core.causality import Dot, VersionVector, covers, join, leq
+from twisted_kvs.core.messages.key_events import EventRecord, NamedEvents
 from twisted_kvs.core.messages.requests import (
     CREATED,
     DONE,
@@ -110,6 +111,8 @@ class BatchWriter:
             )
             if executed.id:
                 replica.executed.add(executed)
+        if batch.events is not None:
+            self._record_events(batch.events, written[-1].version.dot, len(written))
         if first.options.hidden:
             writers = dating.writers if dating else None
             hidden = put_hidden(replica, written, first.options.hidden, writers)
@@ -128,12 +131,20 @@ class BatchWriter:
             before = {key: long.snapshot.siblings(key) for key in keys}
         batch.long_batch, last = long, long.apply()
         committer.expect(long.versions)
+        if batch.events is not None:
+            count = len(batch.values) + len(batch.unread)
+            self._record_events(batch.events, long.last, count)
         executed = _executed(batch.accepted[0], [last], long.ts, 0)
         if executed.id:
             replica.executed.add(executed)
         if self.on_minted:
             self.on_minted(batch, before)
         self.answer_when_durable(batch, [executed], last)
+
+    def _record_events(self, events: NamedEvents, last: Dot, count: int) -> None:
+        """Keep the events of a batch with its ``count`` writes."""
+        record = EventRecord(last[0], last[1] - count + 1, last[1], events)
+        self.replica.event_records.add_known([record], self.replica.applied_vv)
 
     def answer_when_durable(
         self, batch: OpenBatch, records: list[Executed], last: Minted

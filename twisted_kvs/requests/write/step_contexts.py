@@ -13,6 +13,7 @@ from functools import partial
 from attrs import define
 from msgspec.structs import replace
 
+from twisted_kvs.cluster.listeners import EventListeners
 from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.commands.list_chunks import WHOLE_VALUES_PROTOCOL
 from twisted_kvs.commands.node_state.step_context import (
@@ -60,6 +61,7 @@ class StepContexts:
     _slow_scripts: SlowScripts
     _deletes: Deletes
     _protocol: CommonProtocol
+    _listeners: EventListeners
 
     def __attrs_post_init__(self) -> None:
         self._applied = applied_state(self._replica)
@@ -71,6 +73,8 @@ class StepContexts:
         placement, has_steps = request.options.placement, bool(request.options.steps)
         has_room = may_pop or self._primary_order.of(placement.site).is_primary
         state, editor = self._applied, self._replica.editor
+        if has_steps and self._listeners.exist:
+            batch.events = []
         if batch.first_us is not None:
             if request.conditional:
                 state = _dating_after_reads(state, batch)
@@ -98,6 +102,7 @@ class StepContexts:
                 writes_copies=request.options.owner.is_owner
                 and self._protocol.version >= WHOLE_VALUES_PROTOCOL,
                 pushes=_pushes_of(request),
+                events=batch.events,
             ),
             pops=PopRules(
                 may_pop=may_pop,

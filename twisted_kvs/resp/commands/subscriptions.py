@@ -10,6 +10,7 @@ from twisted_kvs.commands.channel_names import (
     channel_of,
     check_listener,
     check_name,
+    unsent_event,
 )
 from twisted_kvs.commands.replies import Pushed, RedisError, Reply, Several
 from twisted_kvs.core.auth.access_tokens import AccessToken
@@ -22,6 +23,8 @@ async def subscribe(client: RedisClient, args: Args, *, pattern: bool = False) -
     token, channels = client.token(), client.shared.channels
     for word in (words := args.rest()):
         check_name(word)
+        if event := unsent_event(word):
+            raise RedisError(f"ERR this store sends no {event} events")
     names = [channel_of(args.name, word) for word in words]
     subscribed = client.patterns if pattern else client.channels
     new = set(names).difference(subscribed)

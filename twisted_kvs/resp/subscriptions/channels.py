@@ -69,10 +69,10 @@ class Channels:
         """
         await self._turn.wait_for_time()
         is_keyspace = hears_events(name, pattern=pattern)
-        if is_keyspace:
-            await self.notifications.feed.start()
         table = self._patterns if pattern else self._names
         try:
+            if is_keyspace:
+                await self.notifications.start()
             if name not in table:
                 # Check again: other clients may have subscribed meanwhile.
                 self.check([name], pattern=pattern)
@@ -83,7 +83,7 @@ class Channels:
             table[name][deliver] = None
         finally:
             if is_keyspace and not self._keyspace_count:
-                self.notifications.feed.stop()
+                self.notifications.stop()
 
     def leave(self, name: bytes, deliver: Deliver, *, pattern: bool) -> None:
         """Unsubscribe a client from a channel or pattern."""
@@ -97,7 +97,7 @@ class Channels:
         if hears_events(name, pattern=pattern):
             self._keyspace_count -= 1
             if not self._keyspace_count:
-                self.notifications.feed.stop()
+                self.notifications.stop()
 
     def listeners(self, name: bytes) -> list[tuple[Deliver, list[bytes]]]:
         """

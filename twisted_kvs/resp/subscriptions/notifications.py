@@ -15,25 +15,16 @@ from twisted_kvs.commands.channel_names import event_channels
 from twisted_kvs.commands.replies import RedisError
 from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.keys.databases import database_and_name
-from twisted_kvs.core.messages.results import EventName, Watched
+from twisted_kvs.core.messages.key_events import NEVER_SENT
+from twisted_kvs.core.messages.results import Watched
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.node_api import NodeApi
 
 from .feed_reader import FeedReader
 
-_ALL, _FLAGS = "g$lshzxetd", "g$lshzxetdnKEm"
+_ALL, _FLAGS = "g$lshzxetd", "g$lshzxetdnKE"
 """The letters of ``notify-keyspace-events`` that ``A`` stands for, and all of them."""
 _LETTERS_MAX = 100
-_CLASSES: dict[EventName, frozenset[str]] = {
-    "new": frozenset("n"),
-    "set": frozenset("$lshzt"),
-    "expire": frozenset("g"),
-    "persist": frozenset("g"),
-    "del": frozenset("g"),
-    "expired": frozenset("x"),
-    "evicted": frozenset("e"),
-    "hexpired": frozenset("h"),
-}
 
 
 def read_flags(text: bytes) -> frozenset[str]:
@@ -43,6 +34,11 @@ def read_flags(text: bytes) -> frozenset[str]:
             f"the limit for notify-keyspace-events is {_LETTERS_MAX} letters"
         )
     flags = frozenset(text.decode("latin-1").replace("A", _ALL))
+    for letter in sorted(flags & NEVER_SENT.keys()):
+        raise RedisError(
+            f"ERR this store sends no {NEVER_SENT[letter]} events; leave the letter "
+            f"{letter} out of notify-keyspace-events"
+        )
     if not flags.issubset(_FLAGS):
         raise RedisError(
             f"ERR expected notify-keyspace-events of the letters A{_FLAGS}"
@@ -63,10 +59,32 @@ class Notifications:
         self, node: NodeApi, publish: Callable[[bytes, bytes, Payload], Awaitable[int]]
     ) -> None:
         """:param publish: delivers a message to the subscribers at this node."""
-        self._publish = publish
+        self._peers, self._publish = node.peers, publish
         self.flags = read_flags(b"AKE")
         """The letters of ``notify-keyspace-events``: which events are published."""
-        self.feed = FeedReader(node, self._notify)
+        self._feed = FeedReader(node, self._notify)
+        self._is_announced = False
+
+    async def start(self) -> None:
+        """
+        Publish the events of all later changes, until ``stop``.
+
+        :raises KVSError: if the feed cannot be read.
+        """
+        while True:
+            if not self._is_announced:
+                await self._peers.announce_listener()
+            await self._feed.start()
+            # Begin again if the last other subscriber has left meanwhile.
+            self._is_announced = self._peers.listeners.is_here
+            if self._is_announced:
+                return
+
+    def stop(self) -> None:
+        """Publish no more events, and let the members stop recording them."""
+        self._feed.stop()
+        self._peers.listeners.set_here(listens=False)
+        self._is_announced = False
 
     def choose(self, flags: frozenset[str]) -> None:
         """Set ``notify-keyspace-events``: publish only these events from now on."""
@@ -74,7 +92,7 @@ class Notifications:
 
     async def _notify(self, batch: Watched) -> None:
         for event in batch.events:
-            if self.flags.isdisjoint(_CLASSES[event.name]):
+            if not event.is_chosen_by(self.flags):
                 continue
             (database, name), word = database_and_name(event.key), event.name.encode()
             of_key, of_event = event_channels(database, name, word)
