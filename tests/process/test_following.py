@@ -348,6 +348,20 @@ class CheckTests(FollowingCase):
         said = self.kvs("import", "--check", f"redis://bob:pw@{host}:{port}", status=5)
         self.assertIn(b"the server refuses FUNCTION LIST", said)
 
+    def test_keyspace_events(self) -> None:
+        """The check names the events that no node sends, by setting or subscription."""
+        self.environ = {}
+        host, port = self.server("--notify-keyspace-events", "En")
+        check = "import", "--check", f"redis://{host}:{port}"
+        text = self.kvs(*check).decode()
+        self.assertIn("event new needs CONFIG SET", text)
+        self.assertIn("It fits.", text)
+        with connect(host, port) as theirs, theirs.pubsub() as subscriber:
+            theirs.config_set("notify-keyspace-events", "Em")
+            subscriber.subscribe("__keyevent@0__:overwritten")
+            said = self.kvs(*check, status=5)
+        self.assertIn(b"these keyspace events: keymiss, overwritten", said)
+
 
 class ImportTests(FollowingCase):
     """RDB files, and what an import says."""

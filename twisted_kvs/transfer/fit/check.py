@@ -15,9 +15,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from twisted_kvs.commands.channel_names import unsent_event
 from twisted_kvs.commands.sequences.consumer_group import CONSUMERS_MAX, GROUPS_MAX
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.keys.databases import NAME_BYTES_MAX
+from twisted_kvs.core.messages.key_events import NEVER_SENT
 from twisted_kvs.core.settings import EVICTION_POLICIES, MIB, NO_EVICTION
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.resp.commands.table import COMMANDS
@@ -114,6 +116,10 @@ class Fit:
     functions: set[str] = field(default_factory=set)
     """The names of the libraries of functions.  Only running their code would show
     whether they keep state in variables."""
+    missing_events: set[str] = field(default_factory=set)
+    """The keyspace events that are in use, and that no node sends."""
+    has_new_events: bool = False
+    """Whether the event ``new`` is turned on; at a node it is off after each start."""
     libraries: dict[str, None] = field(default_factory=dict)
 
     @property
@@ -124,6 +130,7 @@ class Fit:
         )
         reasons = {
             "it uses commands that are missing here": self.missing,
+            "it uses keyspace events that are missing here": self.missing_events,
             "some data cannot be imported": self.left_out,
             "its load is above what one group of nodes takes": is_fast,
         }
@@ -176,6 +183,7 @@ def _check_server(fit: Fit, redis: RedisSocket, info: str, *, in_use: bool) -> N
         # Measure before the scan, whose commands would count.
         _measure(fit, redis, fields)
         fit.syncs_each_write.add(_syncs_each_write(redis, fields))
+        _check_events(fit, redis)
     for library in read_libraries(redis, info):
         if isinstance(library, LeftOut):
             fit.leave_out(library)
@@ -226,6 +234,24 @@ def _syncs_each_write(redis: RedisSocket, fields: dict[str, str]) -> bool | None
         case [[_, b"always" | b"everysec" | b"no" as policy]]:
             return policy == b"always"
     return None
+
+
+def _check_events(fit: Fit, redis: RedisSocket) -> None:
+    """Look at the setting and at the subscriptions: a provider may refuse either."""
+    setting, channels = redis.pipeline(
+        [
+            [b"CONFIG", b"GET", b"notify-keyspace-events"],
+            [b"PUBSUB", b"CHANNELS", b"__keyevent@*"],
+        ]
+    )
+    match setting:
+        case [_, bytes(raw)]:
+            letters = set(raw.decode("latin-1"))
+            fit.missing_events |= {NEVER_SENT[one] for one in letters & {*NEVER_SENT}}
+            fit.has_new_events |= "n" in letters
+    for name in channels if isinstance(channels, list) else ():
+        if isinstance(name, bytes) and (event := unsent_event(name)):
+            fit.missing_events.add(event)
 
 
 def _calls(redis: RedisSocket) -> dict[str, int]:

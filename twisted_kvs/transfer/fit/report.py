@@ -23,6 +23,7 @@ def as_fields(fit: Fit) -> dict[str, object]:
         "keys": fit.keys,
         "keys_looked_at": fit.sampled_keys,
         "missing_commands": dict(fit.missing) if fit.has_statistics else None,
+        "missing_events": sorted(fit.missing_events),
         "left_out": fit.left_out,
         "writes_per_s": round(fit.writes_per_s),
         "commands_per_s": round(fit.commands_per_s),
@@ -58,6 +59,15 @@ def _rows(fit: Fit) -> Iterator[tuple[str, str]]:
     cluster = ", in cluster mode" if fit.is_cluster else ""
     yield "server", f"{fit.version}{cluster}; {fit.keys:,} keys, {size}"
     yield "commands", _commands(fit)
+    if fit.missing_events:
+        events = ", ".join(sorted(fit.missing_events))
+        yield "events", f"no node sends these keyspace events: {events}"
+    if fit.has_new_events:
+        yield (
+            "events",
+            "the keyspace event new needs CONFIG SET notify-keyspace-events AKEn "
+            "after each start of a node",
+        )
     kinds = ", ".join(f"{count:,} {kind}" for kind, count in fit.kinds.most_common())
     is_sample = fit.sampled_keys < fit.keys * 0.99
     sample = f"a sample of {fit.sampled_keys:,}: " if is_sample else ""
@@ -72,7 +82,9 @@ def _rows(fit: Fit) -> Iterator[tuple[str, str]]:
         yield "large", f"{', '.join(fit.large)}: {cost}"
     if names := sorted(fit.functions):
         shown = ", ".join(names[:SHOWN_MAX]) + (", ..." if names[SHOWN_MAX:] else "")
-        differs = "unlike in Redis, a library's variables keep nothing between calls"
+        differs = (
+            "unlike in Redis, a library's variables cannot keep closures or over 1 MiB"
+        )
         yield "functions", f"{shown}: their code was not checked; {differs}"
     if fit.has_statistics:
         yield (
