@@ -12,6 +12,7 @@ from tests.process.oracle_case import OracleCase
 from tests.process.redis_commands import Commands
 from tests.process.redis_families import FIELD_TTL_COMMANDS, FIELD_TTLS, NEWER
 from tests.process.redis_servers import REDIS_8, SEED
+from tests.process.test_redis_events import COMMANDS, EventsCase
 
 HISTORIES = int(os.environ.get("KVS_ORACLE_HISTORIES", "60"))
 _TINY_PAGES = """
@@ -97,3 +98,17 @@ class FieldTtlTests(OracleCase):
         for text in "HSET h a 1", "HEXPIRE h 99 FIELDS 1 a", f"HSET h b {'x' * 65}":
             pipeline = [text.encode().split(), b"OBJECT ENCODING h".split()]
             self.assertEqual(node.ask(pipeline), redis.ask(pipeline), text)
+
+
+class EventTests(EventsCase):
+    """Four nodes beside Redis 8."""
+
+    skip = FieldTtlTests.skip
+
+    def test_same_events(self) -> None:
+        """Random commands give the keyspace events of a current Redis."""
+        self.compare(COMMANDS, program=REDIS_8)
+
+    def test_ttls_of_fields(self) -> None:
+        """The commands for TTLs of fields give the same keyspace events."""
+        self.compare(3000, program=REDIS_8, families=[FIELD_TTLS])

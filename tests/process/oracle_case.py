@@ -37,7 +37,7 @@ class Line:
         return [self._reply_to(words) for words in pipeline]
 
     def _reply_to(self, words: Words) -> Any:
-        reply = self._read()
+        reply = self.read()
         name, queued = words[0].upper(), self.queued
         if queued is None:
             self.queued = [] if (name, reply) == (b"MULTI", OK) else None
@@ -50,7 +50,8 @@ class Line:
                 return reply[0], [_comparable(*pair) for pair in pairs]
         return _comparable(words, reply)
 
-    def _read(self) -> tuple[str, Any]:
+    def read(self) -> tuple[str, Any]:
+        """Return the next reply or message."""
         line = self._file.readline()
         if not line:
             raise ConnectionError("the connection was closed")
@@ -61,7 +62,7 @@ class Line:
             return mark, int(text)
         if mark in "$=":
             return mark, self._file.read(int(text) + 2)[:-2]
-        return mark, [self._read() for _ in range(int(text) * (1 + (mark == "%")))]
+        return mark, [self.read() for _ in range(int(text) * (1 + (mark == "%")))]
 
 
 def _typed(words: Words) -> bytes:

@@ -48,7 +48,7 @@ _LAST = (
 )
 REFERENCE = Path(__file__).parents[2] / "docs/reference/redis-compatibility.md"
 _NO_SHORTCUTS = "from twisted_kvs.requests import door; door.SHORTCUTS = False\n"
-_ALL_LONG = """
+ALL_LONG = """
 from twisted_kvs.runtime import slices
 from twisted_kvs.commands import meter
 from twisted_kvs.requests.write import long_writes
@@ -120,7 +120,7 @@ class OracleTests(OracleCase):
     def test_long_steps(self) -> None:
         """The same if each step is long, pauses all the time, and is staged (R52)."""
         first = SEED + HISTORIES
-        command = "-c", _ALL_LONG + TWISTD[1], *TWISTD[2:]
+        command = "-c", ALL_LONG + TWISTD[1], *TWISTD[2:]
         self.compare_all(range(first, first + HISTORIES // 3), command)
 
     def test_early_answers(self) -> None:
