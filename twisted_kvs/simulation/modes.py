@@ -77,6 +77,7 @@ def _absences(name: str, weight: int = 1) -> tuple[Form, ...]:
 _RACE = form("race", DRAW, KEY, (False, True))
 _SCRIPT = form("script", DRAW, (False, True))
 _PUBLISH = form("publish", DRAW)
+_LISTEN = form("listen", DRAW)
 _COMPARE_AND_SET = form("race_compare_and_set", CLIENT, KEY)
 _BATCH = form("batch", CLIENT, NODE, KEY)
 _ONE_TURN = form("write_in_one_turn", CLIENT, NODE, DRAW)
@@ -110,6 +111,7 @@ PLAIN = Mode(
         _SCRIPT,
         form("overlap_steps", DRAW),
         _PUBLISH,
+        _LISTEN,
         form("cache", CLIENT, NODE, NODE, KEY),
         form("renew", KEY),
         form("delete", CLIENT, NODE, KEY),
@@ -317,7 +319,7 @@ def _site_faults(rng: Random, forms: Forms) -> Iterable[Block]:
 SITES = Mode(
     name="sites",
     percent=25,
-    workloads=(_RACE, _RACE, _SCRIPT, _PUBLISH, _COMPARE_AND_SET),
+    workloads=(_RACE, _RACE, _SCRIPT, _PUBLISH, _LISTEN, _COMPARE_AND_SET),
     counts=range(1, 2),
     own_faults=_site_faults,
     checkers=("sites",),

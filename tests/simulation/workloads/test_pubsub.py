@@ -27,6 +27,14 @@ class HealthyTests(SynchronousTestCase):
             parts = ("once, in order", "writes first", "delivery")
             self.assertEqual(found, {(f"messages: {part}", None) for part in parts})
 
+    def test_keyspace_events(self) -> None:
+        """The events of a healthy cluster are judged."""
+        simulation = Simulation()
+        for draw in range(3):
+            simulation.step(("listen", draw))
+        counts = simulation.testbed.verdicts.counts
+        self.assertEqual(counts["messages: keyspace events", None], 3)
+
 
 class JoiningTests(SynchronousTestCase):
     """A node that has not joined yet refuses messages."""
