@@ -127,8 +127,8 @@ MUTATIONS = (
     Mutation(
         "R43",
         "an undone move leaves its element in both lists",
-        "sequence.remove(moved)\n    return bool(moved)",
-        "return bool(moved)",
+        "sequence.remove(moved)",
+        "pass",
         "tests.resp.test_queues.ReceiptTests.test_the_node_of_a_worker_dies",
     ),
     Mutation(
