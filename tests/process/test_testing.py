@@ -143,6 +143,15 @@ class SingleNodeTests(TestingCase):
         self.assertEqual(self.redis(node).eval("return 7", 0), 7)
         self.assertLess(len(descendants(pid)), 2)
 
+    def test_an_endless_script_ends_with_its_node(self) -> None:
+        with SingleNode() as node:
+            pid = pid_of(node)
+            self.send(node, b'EVAL "while true do end" 0\r\n')
+            wait_until("the script runs", lambda: descendants(pid))
+            time.sleep(1)  # It has become a long step by then.
+            scripts = descendants(pid)
+        wait_until("the script has ended", lambda: all(map(is_gone, scripts)), 10)
+
     def test_a_reset_replaces_a_dead_or_stopped_node(self) -> None:
         node = self.enter(SingleNode())
         for number in signal.SIGKILL, signal.SIGSTOP:
