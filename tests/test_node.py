@@ -30,6 +30,15 @@ class WorkerTests(ClusterCase):
         self.assertIn("internal error in compaction", formatEvent(logged[0]))
         self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 1)
 
+    def test_no_reader_of_the_feed_reads_after_the_stop(self) -> None:
+        self.start(1, k=1)
+        node = self.node(0)
+        stopped = node.stop()
+        self.cluster.advance(2, until=lambda: stopped.called)
+        late = node.requests.reading.watches.waiters.wait_to_read()
+        self.cluster.advance(1)
+        self.assertNoResult(late)
+
     def test_workers_stop_in_reverse_although_one_fails(self) -> None:
         stopped = list[str]()
         workers = {name: Worker(stop=partial(stopped.append, name)) for name in "abcd"}
