@@ -20,6 +20,7 @@ from .alternatives import etcd_put, start_etcd
 from .load import LAST_PAYLOAD, REDIS_SET, Order, fill, put
 from .pairs import Pairs, alternate
 from .processes import Node, Sandbox, installed, start_node, start_replicas
+from .redis import primary_first
 from .report import Row, without
 
 ETCD_TARGETS = {1: 1.2, 3: 1.2}
@@ -62,7 +63,8 @@ def _against_etcd(sandbox: Sandbox, count: int, plan: Plan) -> Row:
     name, what = f"writes.etcd_{count}", f"PUT, 32 connections, nodes: {count}"
     if not installed("etcd"):
         return without(name, what, "etcd")
-    ours, etcd = start_replicas(sandbox, count), start_etcd(sandbox, count)
+    ours = primary_first(start_replicas(sandbox, count, redis=True))
+    etcd = start_etcd(sandbox, count)
     fill(ours[0], plan.keys)
     orders = {"ours": _order(ours, put, plan), "etcd": _order(etcd, etcd_put, plan)}
     outcomes = alternate(orders, plan.turns)
