@@ -93,6 +93,22 @@ class CommandTests(LoadsCase):
         self.walk("list", siblings=True)
 
 
+@slow
+class SubscriberTests(LoadsCase):
+    """A client listens to keyspace events."""
+
+    def test_renewals(self) -> None:
+        """No replica loads the values to find the events of EXPIRE."""
+        self.begin()
+        self.store("string", keys := [f"file:{at}" for at in range(KEYS)])
+        self.connect(0).ask("PSUBSCRIBE", PATTERN)
+        self.cluster.advance(1)
+        self.reset()
+        self.transact([("EXPIRE", key, 4 * 10**6) for key in keys])
+        self.cluster.advance(1)
+        self.assertLessEqual(max(one.in_one_turn for one in self.loads), FEW)
+
+
 class WriterTests(LoadsCase):
     """Each other way to replace the values of many keys; a subscriber listens."""
 

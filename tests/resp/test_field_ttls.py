@@ -161,7 +161,7 @@ class WholeTests(FieldCase):
         for n in range(3):
             self.on(f"HEXPIRE big{n} 1", "large")
             self.cluster.advance(1.9)
-            self.assertEqual(self.events(line), [b"hexpired"], n)
+            self.assertEqual(self.events(line), [b"hexpire", b"hexpired"], n)
 
     def test_events_after_a_restart(self) -> None:
         """A node that never saw the TTLs set reports their end, once each."""

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Any
 
 from tests.selection import slow
+from tests.web.backup_case import JSON, BackupCase
 from twisted_kvs.commands import meter
 from twisted_kvs.commands.families import lists
 from twisted_kvs.core.replica.records import event_records
@@ -48,6 +51,8 @@ class EventCase(RedisCase):
 @slow
 class EventTests(EventCase):
     """Subscribers at all nodes hear what Redis would tell them."""
+
+    http: Any = BackupCase.http
 
     def test_commands(self) -> None:
         """Each change has its event; a command that changes nothing has none."""
@@ -137,6 +142,19 @@ class EventTests(EventCase):
         send_all(self.connect(1), commands)
         self.assert_told(1, "s sadd")
 
+    def test_failed_commands_over_http(self) -> None:
+        """They write nothing, so they have no event, and a retry runs them again."""
+        self.ask("MSET", "a", 1, "s", "text")
+        self.assert_told(1, "a set", "s set")
+        body = b'{"commands": [["DEL", "a"], ["LPUSH", "s", "x"]]}'
+        post = partial(self.http, 0, "POST", "/v1/commands", body)
+        post = partial(post, content_type=JSON, idempotency_key="one")
+        self.assertEqual(post().status, 400)
+        self.assert_told(1)
+        self.ask("DEL", "s")
+        self.assertEqual(post().status, 200)
+        self.assert_told(1, "s del", "a del", "s lpush")
+
     def test_a_write_that_loses(self) -> None:
         """After a partition, the last event of a key says whether it exists."""
         self.ask("MSET", "a", 1, "b", 1)
@@ -165,7 +183,7 @@ class EventTests(EventCase):
         self.patch(watching, "PIECE_BYTES", 1)
         self.patch(meter, "SHORT_US_MAX", 500)
         self.patch(waiters, "WAKE_S", 1.0)
-        many, expected = [word for n in range(2000) for word in (n, n)], []
+        many, expected = [word for n in range(2000) for word in (n, n)], list[str]()
         for number in range(3):
             self.ask("HSET", f"long{number}", *many)
             self.ask("SADD", f"short{number}", "a")
@@ -316,6 +334,89 @@ class EventTests(EventCase):
         self.assert_told(0.1, "k set", "k expire")
         self.ask("DEL", "k")
         self.assert_told(15, "k del")
+
+
+@slow
+class CatchUpTests(EventCase):
+    """Node 2 is cut off, and later gets the writes of that time in one commit."""
+
+    def leave(self) -> None:
+        self.cluster.advance(1)
+        self.cluster.network.partition(self.names[2:3], self.names[:2] + self.names[3:])
+        self.cluster.advance(4)
+        list(map(told, self.lines))
+
+    def come_back(self) -> list[str]:
+        self.cluster.advance(1)
+        self.simulation.injector.heal()
+        self.cluster.advance(15)
+        return told(self.lines[2])
+
+    def test_a_write_over_http_is_renewed(self) -> None:
+        self.ask("SET", "k", "old")
+        self.leave()
+        self.client().put(self.names[0], "k", "new")
+        self.ask("EXPIRE", "k", 1000)
+        self.assertEqual(self.come_back(), ["k set", "k expire"])
+
+    def test_a_write_without_an_event_is_renewed(self) -> None:
+        self.ask("SADD", "s", "a")
+        self.leave()
+        self.ask("SADD", "s", "a")
+        self.ask("EXPIRE", "s", 1000)
+        self.assertEqual(self.come_back(), ["s expire"])
+
+    def test_fields_expire(self) -> None:
+        self.leave()
+        for key, fields in ("h", "a 1 b 2"), ("g", "a 1"):
+            self.ask("HSET", key, *fields.split())
+            self.ask("HPEXPIRE", key, 200, "FIELDS", 1, "a")
+            self.cluster.advance(2)
+        expected = "h hset,h hexpire,h hexpired,g hset,g hexpire,g hexpired,g del"
+        self.assertEqual(told(self.lines[0]), expected.split(","))
+        self.assertEqual(self.come_back(), expected.split(","))
+
+    def test_a_renewal_in_a_large_transfer(self) -> None:
+        """The subscriber was told of the expiry, and hears that the value is back."""
+        self.ask("SET", "k", "v", "EX", 8)
+        self.leave()
+        self.ask("EXPIRE", "k", 1000)
+        self.cluster.advance(5)
+        for part in range(5):
+            self.ask("MSET", *[w for n in range(250) for w in (f"{part}.{n}", 1)])
+        heard = self.come_back()
+        self.assertEqual(heard[:3], ["k expired", "k set", "k expire"])
+        self.assertEqual(heard[3:], told(self.lines[0])[1:])
+
+    def test_a_delete_has_lost_elsewhere(self) -> None:
+        """The winner is renewed before this node hears of the conflict."""
+        self.ask("SET", "k", "old")
+        self.cluster.advance(1)
+        a, b, c, d = self.names
+        partition, heal = self.cluster.network.partition, self.simulation.injector.heal
+        partition([c], [a, d], [b])
+        self.cluster.advance(5)
+        self.connect(1).ask("DEL", "k")
+        self.cluster.advance(1)
+        self.connect(0).ask("SET", "k", "new")
+        heal()
+        partition([c], [a, b, d])
+        self.cluster.advance(8)
+        self.ask("EXPIRE", "k", 1000)
+        told(self.lines[2])
+        heal()
+        partition([b], [a, c, d])
+        self.cluster.advance(8)
+        self.assertEqual(told(self.lines[2]), ["k set", "k expire"])
+
+    def test_a_write_loses_against_a_flush(self) -> None:
+        """The side that has never shown the key hears nothing of it."""
+        self.leave()
+        self.connect(2).ask("SET", "k", "v")
+        self.cluster.advance(1)
+        self.ask("FLUSHALL")
+        self.come_back()
+        self.assertEqual((self.ask("EXISTS", "k"), told(self.lines[0])), (0, []))
 
 
 @slow

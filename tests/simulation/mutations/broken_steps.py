@@ -277,8 +277,8 @@ MUTATIONS = (
     Mutation(
         "R36",
         "the events of a write that has lost are told",
-        "elif one.is_contested and not _agrees(",
-        "elif False and not _agrees(",
+        'return ("del" if is_removed else "set") not in found',
+        "return False",
         "tests.resp.test_notifications.EventTests.test_a_write_that_loses",
     ),
     Mutation(

@@ -13,18 +13,22 @@ Rule: R36, pub/sub and keyspace notifications.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
+from twisted_kvs.commands.node_state.step_context import Edit
 from twisted_kvs.core.messages.key_events import (
     CLASSES,
     DERIVED,
     EVENT_BYTES,
+    REMOVALS,
+    SILENT,
+    TTL_EVENTS,
     NamedEvents,
 )
 from twisted_kvs.core.replica.records.event_records import RECORDS_BYTES_MAX
 
-REMOVALS = frozenset({"del", "rename_from", "move_from"})
-"""The events after which a key has no value."""
+_OF_NODES = frozenset({DERIVED, "hexpired"})
+"""The replicas add ``new`` and ``del`` to these."""
 _EVENTS_MAX = RECORDS_BYTES_MAX // EVENT_BYTES + 1
 """So many events fit into no record, so further ones need no memory."""
 
@@ -53,8 +57,18 @@ class Notices:
         existed, self._existed[key] = self._existed.get(key, exists), exists
         if len(self.events) >= _EVENTS_MAX or (name == "del" and not existed):
             return
-        if exists and not existed and name not in {"new", DERIVED}:
+        if exists and not existed and name != "new" and name not in _OF_NODES:
             self.events.append((key, "new"))
         self.events.append((key, name))
-        if existed and not exists and name != DERIVED and name not in REMOVALS:
+        if existed and not exists and name not in _OF_NODES | REMOVALS:
             self.events.append((key, "del"))
+
+    def finish(self, edits: Mapping[str, Edit]) -> NamedEvents:
+        """Return the events, and ``SILENT`` for each other value that is written."""
+        named = {key for key, name in self.events if name not in TTL_EVENTS}
+        return self.events + [
+            (key, SILENT)
+            for key in self._existed
+            if (edit := edits.get(key)) and edit.held and edit.renewed_ts is None
+            if key not in named
+        ]

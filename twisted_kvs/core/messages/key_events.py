@@ -40,6 +40,11 @@ NEVER_SENT = {"m": "keymiss", "o": "overwritten", "c": "type_changed"}
 DERIVED = ""
 """Stands for the events of a write that must be derived from the change of its key,
 such as a link's copy of a value."""
+SILENT = "-"
+"""Stands for a write of a value for which Redis has no event, such as ``XACK``."""
+TTL_EVENTS = frozenset({"expire", "persist"})
+REMOVALS = frozenset({"del", "rename_from", "move_from"})
+"""The events after which a key has no value."""
 EVENT_BYTES = 200
 """About how much memory an event takes beside its key."""
 

@@ -8,8 +8,8 @@ here::
     node 2, at 10:01    SET k 2    set
 
 The SET wins.  If node 2 reported "del" after the heal, its subscribers would drop a key
-that exists.  So if a write has met a concurrent one, its events count only if the key
-has changed as they say.  Otherwise the change of the key is reported, here none.
+that exists.  So the events of a commit count only if the key has changed as they
+say.  Otherwise the change of the key is reported, here none.
 
 The change of the key also adds what no command knows: that the old value, or some of
 its fields, had expired; and what a later write without a record has done.
@@ -25,12 +25,18 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
+from itertools import zip_longest
 from operator import attrgetter
 from typing import NamedTuple
 
-from twisted_kvs.commands.keyspace.notices import REMOVALS
-from twisted_kvs.core.causality import Actor, Dot
-from twisted_kvs.core.messages.key_events import DERIVED, EventRecord
+from twisted_kvs.core.causality import Actor, Dot, actor_name
+from twisted_kvs.core.messages.key_events import (
+    DERIVED,
+    REMOVALS,
+    SILENT,
+    TTL_EVENTS,
+    EventRecord,
+)
 
 from .key_changes import KeyChange
 
@@ -57,6 +63,7 @@ class Compared(NamedTuple):
 
     change: KeyChange
     had_value: bool
+    has_value: bool
     is_recorded: bool
     """Whether its new versions have event records."""
     is_contested: bool
@@ -69,29 +76,34 @@ def with_commands(
     """Return the changes of a commit; those of commands are in their order."""
     named: list[KeyChange] = []
     indexes: defaultdict[str, list[int]] = defaultdict(list)
-    ends_derived: dict[str, bool] = {}
+    last_names: dict[str, str] = {}
+    silent: set[str] = set()
     for record in records:
         for key, name in record.events:
-            ends_derived[key] = name == DERIVED
-            if name != DERIVED:
+            last_names[key] = name
+            if name == SILENT:
+                silent.add(key)
+            elif name != DERIVED:
                 indexes[key].append(len(named))
                 named.append(KeyChange(record.dot, key, (name,)))
     before, after = list[KeyChange](), list[KeyChange]()
     for key, one in compared.items():
-        is_derived = ends_derived.get(key, False) or not one.is_recorded
-        if key not in indexes:
+        is_derived = last_names.get(key) == DERIVED or not one.is_recorded
+        events = [named[at] for at in indexes[key]]
+        if not events:
             before.append(_without_command(one, is_derived=is_derived))
-        elif one.is_contested and not _agrees(named[indexes[key][-1]], one.change):
-            for at in indexes[key]:
-                named[at] = named[at]._replace(names=())
+            continue
+        if _is_refuted(events, one, has_silent_write=key in silent):
+            events = [event._replace(names=()) for event in events]
             after.append(one.change)
         else:
-            first, last = indexes[key][0], indexes[key][-1]
-            named[first] = _as_first(named[first], one)
+            events = _with_expiries(events, one)
             if is_derived:
-                after.append(_as_later(one.change, named[last]))
+                after.append(_as_later(one.change, events[-1]))
             else:
-                named[last] = named[last]._replace(expires=one.change.expires)
+                events[-1] = events[-1]._replace(expires=one.change.expires)
+        for at, event in zip(indexes[key], events, strict=True):
+            named[at] = event
     return [*before, *named, *after]
 
 
@@ -102,25 +114,47 @@ def _without_command(one: Compared, *, is_derived: bool) -> KeyChange:
         return change._replace(names=())  # A DEL has found nothing.
     if is_derived or one.is_contested:
         return change
-    # Redis has no event for its command, such as XACK.
     names = ("hexpired",) if "hexpired" in change.names else ()
     return change._replace(names=names, late=None)
 
 
-def _agrees(last: KeyChange, change: KeyChange) -> bool:
-    """Return whether a key has changed as the last event of its commands says."""
-    return ("del" if last.names[0] in REMOVALS else "set") in change.names
+def _is_refuted(
+    events: list[KeyChange], one: Compared, *, has_silent_write: bool
+) -> bool:
+    """Return whether the change of a key says more, or else, than its events."""
+    names, found = [event.names[0] for event in events], one.change.names
+    of_value = [name for name in names if name not in TTL_EVENTS]
+    if set(names) == {"hexpired"}:
+        return True  # Only the comparison shows whether a field has expired.
+    if not of_value:
+        # A write without a record may have been renewed before it arrived.
+        return one.is_contested or ("set" in found and not has_silent_write)
+    is_removed = of_value[-1] in REMOVALS
+    if one.is_contested:
+        return ("del" if is_removed else "set") not in found
+    # The winner of a conflict may be overwritten, too, so that no siblings show it.
+    may_have_lost = len({actor_name(event.dot[0]) for event in events}) > 1
+    may_have_lost |= is_removed and names[-1] in TTL_EVENTS
+    return may_have_lost and one.is_recorded and is_removed == one.has_value
 
 
-def _as_first(first: KeyChange, one: Compared) -> KeyChange:
-    """Return the first event of a key, after what had become of its old value."""
-    change, names = one.change, first.names
-    if "hexpired" in change.names:
-        names = ("hexpired", "del", *names) if "new" in names else ("hexpired", *names)
-    elif names == ("new",) and one.is_contested and one.had_value:
-        names = ()
+def _with_expiries(events: list[KeyChange], one: Compared) -> list[KeyChange]:
+    """Return the events of a key, with those of its old value's expiry."""
+    change, first = one.change, events[0]
     late = change.late if first.names in _TTL_OR_DEL else None
-    return first._replace(names=names, lapsed=change.lapsed, late=late)
+    if first.names == ("new",) and one.is_contested and one.had_value:
+        first = first._replace(names=())
+    first = first._replace(lapsed=change.lapsed, late=late)
+    if "hexpired" in change.names and all(e.names != ("hexpired",) for e in events):
+        is_emptied = first.names == ("new",)
+        expiry = ("hexpired", "del") if is_emptied else ("hexpired",)
+        first = first._replace(names=expiry + first.names)
+    events = [first, *events[1:]]
+    for at, (event, following) in enumerate(zip_longest(events, events[1:])):
+        is_gone = following.names == ("new",) if following else not one.has_value
+        if event.names == ("hexpired",) and is_gone:
+            events[at] = event._replace(names=("hexpired", "del"))
+    return events
 
 
 def _as_later(change: KeyChange, last: KeyChange) -> KeyChange:

@@ -32,14 +32,15 @@ Rules: R26, feed; R31, renewals; R36, pub/sub and keyspace notifications.
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from itertools import takewhile
 from typing import NamedTuple
 
 from twisted_kvs.cluster.listeners import EventListeners
 from twisted_kvs.core import unread
 from twisted_kvs.core.causality import EMPTY, Dot, VersionVector, covers, join, leq
-from twisted_kvs.core.gc.clears import kept
+from twisted_kvs.core.gc.clears import shown as shown_with_clears
+from twisted_kvs.core.gc.clears import written_only
 from twisted_kvs.core.keys.rows import is_internal
 from twisted_kvs.core.messages.key_events import EventRecord, KeyEvent
 from twisted_kvs.core.messages.requests import ExpiryCursor
@@ -97,6 +98,16 @@ class _Remembered(NamedTuple):
         return size + sum([len(change.key) for change in self.changes])
 
 
+class _Written(NamedTuple):
+    """A key that a commit has written."""
+
+    key: str
+    new: list[Outline]
+    before: Outlines
+    after: Outlines
+    """The key's siblings before and after the commit."""
+
+
 class _LoadsTooMuch(Exception):
     """The events of a commit have loaded all that they may."""
 
@@ -116,12 +127,25 @@ class KeyEvents:
         self._commits: deque[_Remembered] = deque()
         self._vv = replica.durable.vv
         """The version vector after the last commit."""
+        self._before_stage: dict[str, Outlines] = {}
+        """While a commit reveals a stage: the old siblings of its keys with events."""
         self._size_bytes = 0
         self._wanted_until = -1.0
 
     @property
     def has_readers(self) -> bool:
         return self._runtime.now() <= self._wanted_until
+
+    def commit_begins(self, commit: Commit) -> None:
+        """Look up what a stage replaces, since its commit does not name that."""
+        self._before_stage = {}
+        if commit.validate:
+            # A stage may have any number of keys, so look only at those with events.
+            antichains = self._replica.antichains
+            records = self._replica.event_records.between(self._vv, commit.state.vv)
+            keys = [*dict.fromkeys(key for one in records for key, _ in one.events)]
+            antichains.prepare(keys)
+            self._before_stage = {key: antichains.durable(key) for key in keys}
 
     def committed(self, commit: Commit) -> None:
         """Record the changes of a durable commit, if a reader may ask for them."""
@@ -137,72 +161,74 @@ class KeyEvents:
                 self._size_bytes -= self._commits.popleft().size_bytes
 
     def _remember(self, commit: Commit, before: VersionVector) -> _Remembered:
-        antichains, after = self._replica.antichains, commit.state.vv
+        after = commit.state.vv
         records = self._replica.event_records.between(before, after)
-        written: Sequence[Outline] = commit.insert
-        if commit.validate:
-            # A stage may have any number of keys, so look only at those with events.
-            keys = [*dict.fromkeys(key for one in records for key, _ in one.events)]
-            antichains.prepare(keys)
-            siblings = [one for key in keys for one in antichains.durable(key)]
-            written = [*written, *[v for v in siblings if not covers(before, v.dot)]]
-        recorded = RecordedWrites(records)
-        compared, others, is_complete = self._compare(commit, written, recorded)
-        changes = with_commands(records, compared) + others
-        is_complete = is_complete and not commit.validate
-        upto = join_upto([commit.insert])
-        return _Remembered(before, after, upto, records, changes, is_complete)
-
-    def _compare(
-        self, commit: Commit, written: Sequence[Outline], recorded: RecordedWrites
-    ) -> tuple[dict[str, Compared], list[KeyChange], bool]:
-        """
-        Compare the written keys before and after a commit.
-
-        :returns: the comparisons; a change without events for each further write that
-            has no record; and whether all keys were compared.
-        """
-        antichains, wall_us = self._replica.antichains, self._runtime.wall_us()
-        load = self._limited_load(commit)
-        removed: defaultdict[str, list[Outline]] = defaultdict(list)
-        for old in commit.removed:
-            removed[old.key].append(old)
-        sealed = [seal for bulk in commit.bulk_seals for seal in bulk.seals()]
-        unstored: dict[str, Outlines] = {seal.key: (seal,) for seal in sealed}
-        by_key: defaultdict[str, list[Outline]] = defaultdict(list)
-        for version in (*written, *sealed):
-            if not is_internal(version.key):
-                by_key[version.key].append(version)
-        compared, others, is_complete = dict[str, Compared](), list[KeyChange](), True
-        for key, new in by_key.items():
-            after, dots = (
-                antichains.durable(key) or unstored.get(key, ()),
-                {one.dot for one in new},
-            )
-            gone = kept(antichains.clears.durable, key, (*removed[key],))
-            before = (*[one for one in after if one.dot not in dots], *gone)
+        recorded, load = RecordedWrites(records), self._limited_load(commit)
+        compared, others = dict[str, Compared](), list[KeyChange]()
+        is_complete = not commit.validate
+        for key, new, old, siblings in self._written_keys(commit, before):
             unrecorded = [one for one in new if one.dot not in recorded]
+            is_recorded = len(unrecorded) < len(new) and all(
+                one.is_seal for one in unrecorded
+            )
+            is_contested = (
+                key in commit.contested
+                or sum([not one.is_seal for one in siblings]) > 1
+            )
+            wall_us, by_ts = self._runtime.wall_us(), is_recorded and not is_contested
             try:
-                if after:
-                    change = change_by(new[0], before, after, wall_us, load)
+                if siblings:
                     compared[key] = Compared(
-                        _without_new(change) if commit.validate else change,
-                        had_value=visible(before, wall_us=wall_us, load=load)
+                        change_by(new[0], old, siblings, wall_us, load, by_ts=by_ts),
+                        had_value=visible(old, wall_us=wall_us, load=load) is not None,
+                        has_value=visible(siblings, wall_us=wall_us, load=load)
                         is not None,
-                        is_recorded=len(unrecorded) < len(new)
-                        and all(one.is_seal for one in unrecorded),
-                        is_contested=key in commit.contested
-                        or sum([not one.is_seal for one in after]) > 1,
+                        is_recorded=is_recorded,
+                        is_contested=is_contested,
                     )
             except _LoadsTooMuch:
                 is_complete = False
             else:
+                # Remember the other writes, too, or a scan would infer their events.
                 others += [
                     KeyChange(one.dot, key)
                     for one in unrecorded
-                    if one is not new[0] or not after
+                    if one is not new[0] or not siblings
                 ]
-        return compared, others, is_complete
+        changes = with_commands(records, compared) + others
+        upto = join_upto([commit.insert])
+        return _Remembered(before, after, upto, records, changes, is_complete)
+
+    def _written_keys(
+        self, commit: Commit, before: VersionVector
+    ) -> Iterator[_Written]:
+        """Yield the keys that a commit has written; of a stage, those with events."""
+        antichains = self._replica.antichains
+        staged, self._before_stage = self._before_stage, {}
+        antichains.prepare(list(staged))
+        for key, old in staged.items():
+            after = antichains.durable(key)
+            if new := [v for v in written_only(after) if not covers(before, v.dot)]:
+                yield _Written(key, new, old, after)
+        removed: defaultdict[str, list[Outline]] = defaultdict(list)
+        for version in commit.removed:
+            removed[version.key].append(version)
+        sealed = [seal for bulk in commit.bulk_seals for seal in bulk.seals()]
+        unstored: dict[str, Outlines] = {seal.key: (seal,) for seal in sealed}
+        by_key: defaultdict[str, list[Outline]] = defaultdict(list)
+        for version in (*commit.insert, *sealed):
+            if not (is_internal(version.key) or version.key in staged):
+                by_key[version.key].append(version)
+        for key, new in by_key.items():
+            after = antichains.durable(key) or unstored.get(key, ())
+            dots = {one.dot for one in new}
+            old = (
+                *[v for v in written_only(after) if v.dot not in dots],
+                *removed[key],
+            )
+            yield _Written(
+                key, new, shown_with_clears(antichains.clears.durable, key, old), after
+            )
 
     def _limited_load(self, commit: Commit) -> Load:
         """Return a function that loads values, or raises ``_LoadsTooMuch``."""

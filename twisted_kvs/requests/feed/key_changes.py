@@ -73,19 +73,35 @@ class KeyChange(NamedTuple):
 
 
 def describe(
-    dot: Dot, before: Outlines, after: Outlines, wall_us: int, load: Load
+    dot: Dot,
+    before: Outlines,
+    after: Outlines,
+    wall_us: int,
+    load: Load,
+    *,
+    by_ts: bool = False,
 ) -> KeyChange:
-    """Return the events of a write, from its key's siblings before and after."""
+    """
+    Return the events of a write, from its key's siblings before and after.
+
+    :param by_ts: whether to take a value with the old timestamp for the old value,
+        without loading both.
+    """
     old, new = winner(before, load), winner(after, load)
     assert new is not None, "a write leaves a version"
-    if not (old and has_field_ttls(old.value)):
-        return _describe(
-            dot, old, _with_key_ttl(new, load), after, wall_us=wall_us, load=load
-        )
-    key = _with_key_ttl(old, load)
-    change = _describe(
-        dot, key, _with_key_ttl(new, load), after, wall_us=wall_us, load=load
+    has_ttls = old is not None and has_field_ttls(old.value)
+    key, renewed = old and _with_key_ttl(old, load), _with_key_ttl(new, load)
+    # See ``shown_among`` for the difference of 1.
+    is_same = (
+        key is not None
+        and renewed.ts - key.ts in (0, 1)
+        and ((by_ts and not renewed.is_over(0)) or _has_same_value(key, renewed, load))
     )
+    change = _describe(
+        dot, key, renewed, after, is_same=is_same, wall_us=wall_us, load=load
+    )
+    if not (old and key and has_ttls):
+        return change
     if key.is_over(wall_us):
         if old.expires == key.expires:
             return change
@@ -126,6 +142,7 @@ def _describe(
     new: Outline,
     after: Outlines,
     *,
+    is_same: bool,
     wall_us: int,
     load: Load,
 ) -> KeyChange:
@@ -134,8 +151,9 @@ def _describe(
 
     :param old: the winner among the siblings before the write.
     :param new: the winner among ``after``.
+    :param is_same: whether both are the same write, apart from the TTL.
     """
-    if old and old.expires == new.expires and _is_same_write(old, new, load):
+    if old and old.expires == new.expires and is_same:
         return KeyChange(dot, new.key)
     old_value = None if old is None or old.is_over(wall_us) else old
     lapsed = old.expires if old and not old_value and not old.is_over(0) else 0
@@ -148,7 +166,7 @@ def _describe(
         is_deleted = old_value or not (new.is_seal or lapsed or is_second)
         return KeyChange(dot, new.key, ("del",) if is_deleted else (), lapsed)
     names: list[EventName] = [] if old_value else ["new"]
-    if not (old_value and _is_same_write(old_value, new, load)):
+    if not (old_value and is_same):
         names.append("set")
     elif not new.expires:
         names.append("persist")
@@ -158,10 +176,7 @@ def _describe(
     return KeyChange(dot, new.key, tuple(names), lapsed, new.expires, None, set_class)
 
 
-def _is_same_write(old: Outline, new: Outline, load: Load) -> bool:
-    """Return whether two versions are the same write, apart from the TTL."""
-    if new.ts - old.ts not in (0, 1):  # See ``shown_among``.
-        return False
+def _has_same_value(old: Outline, new: Outline, load: Load) -> bool:
     if old.dot == new.dot and old.value is new.value:
         return True
     if old.length != new.length and not has_crdt((old, new)):
@@ -179,17 +194,23 @@ def _is_same_write(old: Outline, new: Outline, load: Load) -> bool:
 
 
 def change_by(
-    write: Outline, before: Outlines, after: Outlines, wall_us: int, load: Load
+    write: Outline,
+    before: Outlines,
+    after: Outlines,
+    wall_us: int,
+    load: Load,
+    *,
+    by_ts: bool,
 ) -> KeyChange:
     """
     Return the events of a committed write.  If it was made before the old value
     expired, but is committed after that, it gets both descriptions; ``KeyEvents.read``
     chooses one for each reader.
     """
-    change = describe(write.dot, before, after, wall_us, load)
+    change = describe(write.dot, before, after, wall_us, load, by_ts=by_ts)
     # A seal, compaction's tombstone, always has the lowest timestamp.
     if not write.is_seal and write.ts < change.lapsed:
-        in_time = describe(write.dot, before, after, write.ts, load)
+        in_time = describe(write.dot, before, after, write.ts, load, by_ts=by_ts)
         # The version that frees an expired value has an earlier timestamp, too.  It is
         # no late write, and must not be reported as an eviction.
         if in_time.names != ("evicted",):
