@@ -21,9 +21,11 @@ from __future__ import annotations
 
 import json
 import os
+import socket
 import sys
 import time
 from collections.abc import Iterator, Mapping
+from itertools import chain
 from pathlib import Path
 from types import TracebackType
 from typing import Any, NamedTuple, Self
@@ -50,6 +52,7 @@ LOG_LINES_MAX = 200
 REASON_LINES = 5
 """The end of the log of a node that has ended says why."""
 OFFICE = "office"
+COMMIT_MS = "KVS_REDIS_COMMIT_MS"
 DEMO_RULES = "--pull price: --push sale: --send orders --receive jobs"
 
 
@@ -89,6 +92,12 @@ class Node:
     def _ask(self, path: str) -> dict[str, Any]:
         with self._connect(timeout_s=ASK_S) as client:
             return client.ask("GET", path)
+
+    def _await_commits(self) -> None:
+        """Wait until the writes that this node has answered early are on its disk."""
+        with socket.create_connection((self.host, self.redis_port), WAIT_S) as line:
+            line.sendall(b"WAITAOF 1 0 0\r\n")
+            line.recv(1)
 
     def _read_log(self, lines_max: int) -> str:
         try:
@@ -183,6 +192,10 @@ class Nodes:
             try:
                 obstacle = next(self._unnoticed(), "")
                 if not obstacle:
+                    if awaited is None and COMMIT_MS in self._layout.settings:
+                        # A status shows only the committed writes.
+                        for node in chain(*self._sides()):
+                            node._await_commits()
                     in_transit = set(self._in_transit())
                     awaited = in_transit if awaited is None else awaited & in_transit
                     if not awaited:

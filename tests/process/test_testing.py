@@ -210,6 +210,19 @@ class ClusterTests(TestingCase):
                 self.assertEqual(len([*node.client.keys("key:")]), 5000)
         self.assertLess(time.monotonic() - began, limit_s(15))
 
+    def test_a_cut_waits_for_early_answers(self) -> None:
+        with Cluster(settings={"KVS_REDIS_COMMIT_MS": 400}) as cluster:
+            primary = testing._status(cluster.nodes[0]).primary
+            first, other, _ = sorted(
+                cluster.nodes, key=lambda node: node.http_address != primary
+            )
+            redis = self.redis(first)
+            redis.set("warm", 1)
+            time.sleep(3)  # A new primary answers early only after a while.
+            redis.set("k", 1)
+            cluster.cut(other)
+            self.assertEqual(self.redis(other).get("k"), b"1")
+
     def test_kill_and_start(self) -> None:
         """A node keeps its data and its side of a cut; proxies may take over."""
         cluster = self.enter(Cluster(3, replicas=2))
