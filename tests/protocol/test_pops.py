@@ -141,6 +141,18 @@ class CutTests(PopsCase):
 class AvailabilityTests(PopsCase):
     """Workers get their jobs although their node lacks writes."""
 
+    def test_a_pause_of_the_primary(self) -> None:
+        """A script that pops waits for its push, although no other replica has it."""
+        self.begin("abb")
+        self.worker.send("EVAL", "return redis.call('LPOP', KEYS[1])", 1, "q")
+        self.cluster.advance(0.025)
+        self.queue("RPUSH", "q", "7")
+        while self.producer.ask("LLEN", "q"):
+            self.cluster.advance(0.001)
+        self.cluster.advance(0.015)
+        self.injector.pause(0, 2000)
+        self.assertEqual(self.reply(self.worker), b"7")
+
     def test_no_wait_for_a_delayed_push(self) -> None:
         """Node 2 gets its push at once, although node 1 confirms the write."""
         self.begin("aaa", named=False, push_interval_s=1.0)

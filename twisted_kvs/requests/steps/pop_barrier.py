@@ -35,6 +35,7 @@ from __future__ import annotations
 from attrs import define
 from twisted.internet.task import deferLater
 
+from twisted_kvs.cluster.members import Members
 from twisted_kvs.commands.replies import Popped
 from twisted_kvs.core.causality import leq
 from twisted_kvs.core.errors import KVSError
@@ -43,7 +44,9 @@ from twisted_kvs.core.messages.requests import Operation
 from twisted_kvs.core.messages.results import Read
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.versions import has_any_value
 from twisted_kvs.replication.own_standing import OwnStanding
+from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.early_answers.settling import Settler
 from twisted_kvs.requests.reads import ReadRequests
 from twisted_kvs.runtime.environment import Runtime
@@ -53,6 +56,7 @@ from .barriers import Barriers
 _POLL_S = 0.001
 """How often a pop checks whether its push has arrived.  That push is usually on its
 way, and a pull would cost both nodes more."""
+_RETRY_S = 0.1
 _AS_REDIS_READ = RequestOptions(placement=Placement(ordered=True))
 """Routes a read to the cluster's primary, and around it if it is silent."""
 
@@ -62,6 +66,8 @@ class PopBarrier:
     """Says whether a client of this node can read the writes that its pop has seen."""
 
     _runtime: Runtime
+    _members: Members
+    _primary_order: PrimaryOrder
     _replica: Replica
     _standing: OwnStanding
     _settler: Settler
@@ -79,6 +85,18 @@ class PopBarrier:
 
     async def wait(self, pop: Popped, past: Payload) -> bool:
         """Wait for the writes that a pop has seen; False if they are out of reach."""
+        runtime, primary = self._runtime, self._primary_order.first
+        until = runtime.now() + runtime.settings.dead_after_s
+        while not await self._is_readable(pop, past):
+            # Try again until the failover: the primary may only have paused.
+            if primary not in self._members.alive() or runtime.now() >= until:
+                return False
+            await deferLater(runtime.clock, _RETRY_S)
+        # A primary that has not heard from this node may have undone the pop meanwhile.
+        receipt = self._replica.antichains.applied(pop.receipts[-1])
+        return not receipt or has_any_value(receipt)
+
+    async def _is_readable(self, pop: Popped, past: Payload) -> bool:
         if self._expects_push() and await self._fetch(pop, past):
             return True
         # Hand the pop out if reads still reach a replica with its receipt.  Otherwise

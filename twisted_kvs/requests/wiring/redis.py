@@ -97,6 +97,8 @@ class RedisParts(Parts):
         # Clients' steps, and the node's own.
         self.pop_barrier = PopBarrier(
             runtime,
+            members,
+            replication.primary_order,
             replica,
             replication.standing,
             reading.settler,
