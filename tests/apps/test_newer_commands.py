@@ -7,12 +7,12 @@ import time
 from collections.abc import Sequence
 from random import Random
 
+from tests.process.events_case import COMMANDS, EventsCase
 from tests.process.harness import TWISTD
 from tests.process.oracle_case import OracleCase
 from tests.process.redis_commands import Commands
 from tests.process.redis_families import FIELD_TTL_COMMANDS, FIELD_TTLS, NEWER
 from tests.process.redis_servers import REDIS_8, SEED
-from tests.process.test_redis_events import COMMANDS, EventsCase
 
 HISTORIES = int(os.environ.get("KVS_ORACLE_HISTORIES", "60"))
 _TINY_PAGES = """

@@ -15,6 +15,13 @@ from .redis_servers import REPLY_S, Address, RedisServersCase
 
 _PER_SECOND = {b"TTL": 1, b"PTTL": 1000, b"EXPIRETIME": 1, b"PEXPIRETIME": 1000}
 OK = "+", b"OK"
+ALL_LONG = """
+from twisted_kvs.runtime import slices
+from twisted_kvs.commands import meter
+from twisted_kvs.requests.write import long_writes
+meter.SHORT_US_MAX, slices.SLICE_S, slices.LOOK_US, long_writes.APPLIED_MAX = 1, 0, 1, 2
+"""
+"""Before the code that starts a node, it makes each step long, and stages most."""
 
 
 class Line:

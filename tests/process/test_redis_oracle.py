@@ -24,6 +24,7 @@ from twisted_kvs.simulation.world.redis_client import encode_command
 from .asking import early_count
 from .harness import TWISTD, free_names
 from .oracle_case import (
+    ALL_LONG,
     Line,
     OracleCase,
 )
@@ -48,12 +49,6 @@ _LAST = (
 )
 REFERENCE = Path(__file__).parents[2] / "docs/reference/redis-compatibility.md"
 _NO_SHORTCUTS = "from twisted_kvs.requests import door; door.SHORTCUTS = False\n"
-ALL_LONG = """
-from twisted_kvs.runtime import slices
-from twisted_kvs.commands import meter
-from twisted_kvs.requests.write import long_writes
-meter.SHORT_US_MAX, slices.SLICE_S, slices.LOOK_US, long_writes.APPLIED_MAX = 1, 0, 1, 2
-"""
 
 
 def history(rng: Random) -> Iterator[tuple[int, list[Words]]]:

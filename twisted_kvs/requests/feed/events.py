@@ -98,7 +98,7 @@ class _Remembered(NamedTuple):
         return size + sum([len(change.key) for change in self.changes])
 
 
-class _Written(NamedTuple):
+class _WrittenKey(NamedTuple):
     """A key that a commit has written."""
 
     key: str
@@ -201,7 +201,7 @@ class KeyEvents:
 
     def _written_keys(
         self, commit: Commit, before: VersionVector
-    ) -> Iterator[_Written]:
+    ) -> Iterator[_WrittenKey]:
         """Yield the keys that a commit has written; of a stage, those with events."""
         antichains = self._replica.antichains
         staged, self._before_stage = self._before_stage, {}
@@ -209,7 +209,7 @@ class KeyEvents:
         for key, old in staged.items():
             after = antichains.durable(key)
             if new := [v for v in written_only(after) if not covers(before, v.dot)]:
-                yield _Written(key, new, old, after)
+                yield _WrittenKey(key, new, old, after)
         removed: defaultdict[str, list[Outline]] = defaultdict(list)
         for version in commit.removed:
             removed[version.key].append(version)
@@ -226,7 +226,7 @@ class KeyEvents:
                 *[v for v in written_only(after) if v.dot not in dots],
                 *removed[key],
             )
-            yield _Written(
+            yield _WrittenKey(
                 key, new, shown_with_clears(antichains.clears.durable, key, old), after
             )
 

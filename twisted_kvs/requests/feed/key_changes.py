@@ -2,7 +2,7 @@
 Derives keyspace events from a key's siblings before and after a write.
 
 That is the only source for a change that no Redis command has named: a write over HTTP,
-a merge, a link's copy, or an eviction.  The current state alone is not enough::
+a merge, an import, or an eviction.  The current state alone is not enough::
 
     write                    the key shows        from that alone    expected
     k = 1                    k = 1                set                set
