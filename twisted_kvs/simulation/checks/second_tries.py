@@ -125,13 +125,15 @@ class SecondTryChecks:
             )
 
     def _was_rolled_back(self, write: Write, *, since: float) -> bool:
-        """Whether a full disk has undone a write, which no client has seen then."""
+        """Whether a full disk or a crash has undone a write that no client saw."""
         node = actor_name(write.actor)
         vectors = [one.node.replica.applied.vv for one in self._cluster.processes]
         is_gone = not any(covered(write, vector) for vector in vectors)
-        return is_gone and bool(
-            self._timeline.find((Cause.FULL_DISK,), since=since, node=node)
-        )
+        causes = [Cause.FULL_DISK]
+        # A node that is down may have the write on its disk.
+        if not self._timeline.find((Cause.DOWN,), since=self._timeline.now):
+            causes.append(Cause.KILL)
+        return is_gone and bool(self._timeline.find(causes, since=since, node=node))
 
     def _excuse(self, second: _Try, later: Write) -> Cause | None:
         """Return ``WRONG_CLOCK`` if a node may have missed a step of a clock."""
