@@ -8,6 +8,7 @@ from typing import Any
 from tests.protocol.merging_case import MergingCase
 from tests.resp.pages_case import TINY, WHOLE
 from tests.selection import slow
+from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.keys.rows import ROWS
 
 OTHERS = " ".join(f"o{n} 0" for n in range(6))
@@ -292,3 +293,20 @@ class PagedTests(WholeTests):
     """The same with hashes in pages."""
 
     size = TINY
+
+    def test_a_page_with_expired_increments_stays(self) -> None:
+        """
+        An ``HSET`` of the field must see the increments, since a concurrent write that
+        splits a page above may bring them back.
+        """
+        keys = [f"h{n}" for n in range(4)]
+        for key in keys:
+            others = OTHERS.replace("o", key)
+            self.send(0, f"HSET h {others}; {COUNTED}; HPEXPIRE h 200 {F}", key)
+        self.cluster.advance(15)
+        storage = self.node(0).storage
+        rows = [one for _, siblings in storage.listed(ROWS) for one in siblings]
+        values = [storage.load(one).value for one in rows if one.key[0] == ROWS]
+        pages = [State.of(value[1:]) for value in values if value]
+        self.assertEqual(sum(page.has_expired(b"f") for page in pages), len(keys))
+        self.assertEqual([self.field(0, key) for key in keys], [None] * len(keys))
