@@ -62,8 +62,8 @@ class Peers:
 
     async def announce_listener(self) -> None:
         """
-        Tell the live members that this node has a subscriber of keyspace notifications,
-        and wait for their answers.  A member that is silent learns it by gossip.
+        Announce a subscriber of keyspace notifications to the live members, and wait
+        for their answers.  A member that is silent learns it by gossip.
         """
         members, runtime = self._members, self._runtime
         self.listeners.set_here(listens=True)
