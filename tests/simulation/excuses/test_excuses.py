@@ -11,7 +11,6 @@ from tests.simulation.excuses.excuse_case import ExcuseCase
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.core.crdt import join
 from twisted_kvs.core.gc import compaction
-from twisted_kvs.core.replica import replica
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.primary import PrimaryOrder
@@ -38,7 +37,7 @@ class WrongAnswerTests(ExcuseCase):
         The checker reports a delete that finds nothing although the node has a value.
         """
         self.patch(Deletes, "is_blind", lambda *_: False)  # It writes no tombstone.
-        self.patch(replica, "visible_value", lambda *_, **__: None)
+        self.patch(Replica, "has_value", lambda *_: False)
         with self.caught("sessions", "a delete has found nothing"):
             self.clients.delete(0, 0, 0)
 
