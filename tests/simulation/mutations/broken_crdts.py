@@ -69,7 +69,7 @@ MUTATIONS = (
     Mutation(
         "R33",
         "an increment without an answer is sent to a second replica",
-        "once=routing.needs is StepKind.MERGES,",
+        "once=routing.needs is MERGES,",
         "once=False,",
         "tests.protocol.test_retries.SilentReplicaTests."
         "test_increment_over_a_one_way_link",

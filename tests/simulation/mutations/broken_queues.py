@@ -43,8 +43,8 @@ MUTATIONS = (
     Mutation(
         "R42",
         "the sweeper does not visit a deleted list",
-        "is_sequence:\n                    self._schedule(rows_of(version.key), vv)",
-        "is_sequence:",
+        "self._schedule(rows_of(version.key), vv)\n                    self.changed(",
+        "self.changed(",
         "tests.resp.test_lists.OneNodeTests.test_an_expired_list_frees_its_rows",
     ),
     Mutation(

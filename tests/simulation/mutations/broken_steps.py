@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.simulation.mutations.broken_crdts import PROXY_REPORTS_CLOCK
 from tests.simulation.mutations.mutation import History, Mutation
 
-_STAYS = "reads_locally = self.readonly and needs is StepKind.READS"
+_STAYS = "reads_locally = self.readonly and needs is READS"
 
 MUTATIONS = (
     Mutation(
@@ -54,14 +54,14 @@ MUTATIONS = (
         "R30",
         "reads stay at their node",
         _STAYS,
-        "reads_locally = needs is StepKind.READS",
+        "reads_locally = needs is READS",
         History("race apart=False; race draw=1 apart=False; race draw=2 apart=True"),
     ),
     Mutation(
         "R30",
         "blind writes stay at their node",
         _STAYS,
-        "reads_locally = needs not in (StepKind.READS, StepKind.DECISION)",
+        "reads_locally = needs not in (READS, DECISION)",
         History("race apart=False; race draw=1 apart=False; race draw=2 apart=True"),
     ),
     Mutation(

@@ -190,6 +190,8 @@ def awaits_seal(
         # was given up.  If that write returns under a new dot, it would win against a
         # seal.
         return False
+    if len(siblings) == 1 and not siblings[0].is_over(passed_us):
+        return False  # Nearly every key.
     if not all(leq(version.upto, stable) for version in siblings):
         return False
     won = winner(siblings, load)

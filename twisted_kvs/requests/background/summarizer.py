@@ -28,7 +28,7 @@ from contextlib import suppress
 from attrs import define
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.core.crdt.contents import ValueKind, is_paged
+from twisted_kvs.core.crdt.contents import ValueKind, has_rows, is_paged
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.keys.rows import ROWS, head_of, rows_of
@@ -36,7 +36,6 @@ from twisted_kvs.core.pages.summaries import LARGE_KEPT_US, Summary
 from twisted_kvs.core.pages.tree import PageTree
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
-from twisted_kvs.core.values import CRDT
 from twisted_kvs.core.versions import Version
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.runtime.environment import Runtime
@@ -96,7 +95,7 @@ class Summarizer:
             self._written[head_of(row)].add(row)
         for versions in commit.removed, commit.insert:
             for version in versions:
-                if not version.value or not version.value.startswith(CRDT):
+                if not has_rows(version.value):
                     continue
                 if is_paged(version.value):
                     self._changed[version.key] = None

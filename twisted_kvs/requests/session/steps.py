@@ -20,7 +20,7 @@ from twisted.internet.defer import Deferred, ensureDeferred, fail
 from twisted_kvs.commands.replies import Reply, unpack_in_slices, unpack_reply
 from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.messages.forwards import DirectAnswer
-from twisted_kvs.core.messages.requests import StepKind
+from twisted_kvs.core.messages.requests import READS
 from twisted_kvs.core.messages.results import Replied, WriteOutcome
 from twisted_kvs.core.reply_room import LONG_REPLY_BYTES
 from twisted_kvs.requests.budget import Budget
@@ -44,8 +44,6 @@ from .shared_requests import (
     never_leaves,
     postpone_always,
 )
-
-_READS = StepKind.READS  # Attributes of an enum are slow before Python 3.12.
 
 
 @define(eq=False, repr=False, slots=False)
@@ -77,7 +75,7 @@ class SessionSteps:
         )
 
     def _follow_rules(self) -> None:
-        direct = Routing(needs=_READS, ordered=True, site=self._runtime.key_rules.home)
+        direct = Routing(needs=READS, ordered=True, site=self._runtime.key_rules.home)
         self._direct_routings = direct, replace(direct, outlasts_failover=True)
         """The routings of the steps that may be a direct read."""
 
@@ -92,7 +90,7 @@ class SessionSteps:
         :param has_left: returns whether the client may have given up.
         :returns: the outcome of each step that has run; see ``run_steps``.
         """
-        is_write = routing.needs is not _READS
+        is_write = routing.needs is not READS
         if not is_write:
             has_left = never_leaves  # A late read does no harm.
         elif has_left():

@@ -10,7 +10,7 @@ from __future__ import annotations
 from attrs import define
 
 from twisted_kvs.core.keys.rules import KeyRules
-from twisted_kvs.core.messages.requests import StepKind
+from twisted_kvs.core.messages.requests import DECISION
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.door import Door
 
@@ -29,7 +29,7 @@ class StepRoutes:
         """Return whether steps with this routing will probably go to another node."""
         if routing.majority:
             return True
-        if routing.ordered or routing.needs is StepKind.DECISION:
+        if routing.ordered or routing.needs is DECISION:
             order = self._primary_order.of(routing.site)
             return not (order.is_primary and self._door.serves)
         return not self._door.serves

@@ -18,7 +18,7 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.commands.replies import Popped, Reply
 from twisted_kvs.core.errors import MAYBE_EXECUTED, Unanswered
-from twisted_kvs.core.messages.requests import StepKind
+from twisted_kvs.core.messages.requests import DECISION
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.requests.budget import Budget
 from twisted_kvs.requests.queues.confirmations import Confirmations, OnReplySent
@@ -91,7 +91,7 @@ class StepRunner:
         """Make one request, and keep the primary from undoing its pops meanwhile."""
         # Check the batch, too: the last try of a blocked pop is routed as a write, but
         # may fetch a pop.
-        if StepKind.DECISION not in (routing.needs, batch.needs):
+        if DECISION not in (routing.needs, batch.needs):
             return client.send(batch, routing, budget)
 
         def answered(

@@ -42,7 +42,10 @@ class QueryReads:
             if len(cached) % _KEYS_AHEAD == 1:
                 self._source.prepare(self._keys[len(cached) :][:_KEYS_AHEAD])
             found = self._source.siblings(key)
-            size = sum([len(v.value) for v in found if isinstance(v.value, bytes)])
+            size = 0
+            for version in found:
+                if isinstance(version.value, bytes):
+                    size += len(version.value)
             self._spend(size)
             if size > _CACHED_BYTES_MAX and is_internal(key):
                 self.examined.append(tuple([replace(v, value=None) for v in found]))

@@ -119,7 +119,7 @@ class LoneCommands:
             )
             self._sets.set(queue, part)
             return True
-        short = parse_short(data, 0, state.settings.body_bytes_max)
+        short = parse_short(data, 0, UNCOUNTED_BYTES)
         if short is None or short[1] != len(data):
             return False
         return self._run_parsed(short[0], data, began)
