@@ -131,7 +131,7 @@ class SecondTryChecks:
         is_gone = not any(covered(write, vector) for vector in vectors)
         causes = [Cause.FULL_DISK]
         # A node that is down may have the write on its disk.
-        if not self._timeline.find((Cause.DOWN,), since=self._timeline.now):
+        if self._cluster.disks.keys() <= self._cluster.nodes.keys():
             causes.append(Cause.KILL)
         return is_gone and bool(self._timeline.find(causes, since=since, node=node))
 
