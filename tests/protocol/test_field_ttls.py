@@ -8,8 +8,10 @@ from typing import Any
 from tests.protocol.merging_case import MergingCase
 from tests.resp.pages_case import TINY, WHOLE
 from tests.selection import slow
+from twisted_kvs.core.causality import covers
 from twisted_kvs.core.crdt.state import State
-from twisted_kvs.core.keys.rows import ROWS
+from twisted_kvs.core.keys.rows import INTERNAL_VALUE, ROWS
+from twisted_kvs.core.pages.paths import path_of
 
 OTHERS = " ".join(f"o{n} 0" for n in range(6))
 ALL = "FIELDS 7 f " + " ".join(OTHERS.split()[::2])
@@ -134,12 +136,55 @@ class WholeTests(FieldCase):
         )
 
     def test_a_new_period(self) -> None:
-        """Rule 5: an increment after the expiry does not add to the old count."""
+        """Rule 5: a change after the expiry does not add to the old count."""
         self.race(
+            ("", f"{COUNTED}; {SHORT}", f"{WAIT}; HSET h f 7", (7, -1)),
+            ("", f"{COUNTED}; {SHORT}", f"{WAIT}; HSETEX h EX 500 {F} 7", (7, 500)),
+            ("", f"{COUNTED}; {LONG}", f"{WAIT}; HSET h f 7", (12, -1)),
             ("", f"{COUNTED}; {SHORT}", f"{WAIT}; HINCRBY h f 2", (2, -1)),
             (COUNTED, SHORT, f"{WAIT}; HINCRBY h f 2", (2, -1)),
             ("", f"{COUNTED}; {SHORT}", f"{WAIT}; {COUNTED}; {LONG}", (5, 1000)),
             (f"{COUNTED}; {ENDS}", "", f"{LONG}; {WAIT}; HINCRBY h f 2", (7, 1000)),
+        )
+
+    def test_a_sealed_count_does_not_return(self) -> None:
+        """The expired field is all that its page holds."""
+        self.outlive_seal(f"HSET h {OTHERS.replace('o', 'h0')}", SHORT)
+
+    def test_a_sealed_hash_does_not_return(self) -> None:
+        """The expired field was the last one."""
+        self.outlive_seal("", SHORT)
+
+    def test_sealed_pages_do_not_return(self) -> None:
+        """All fields have expired at once."""
+        self.outlive_seal(f"HSET h {OTHERS}", f"HEXPIRE h 3 {ALL}")
+
+    def outlive_seal(self, before: str, expire: str) -> None:
+        """Let one node keep an expired count that the others seal, and write on."""
+        neighbour = "g463"
+        self.assertEqual(path_of(neighbour.encode())[:5], path_of(b"f")[:5])
+        self.send(0, before)
+        self.cluster.advance(1)
+        self.send(1, f"{COUNTED}; {expire}")
+        self.assertTrue(self.cluster.advance(10, until=self.is_expiry_stable))
+        self.injector.partition(0b100)
+        self.cluster.advance(4)
+        self.injector.restart(2)  # It forgets what is stable.
+        self.cluster.advance(4)
+        self.send(2, f"HSET h {neighbour} 1")
+        self.send(0, "HSET h f 7")
+        self.injector.heal()
+        self.cluster.advance(5)
+        self.assert_everywhere("HGET h f", b"7")
+
+    def is_expiry_stable(self) -> bool:
+        """Whether the first node knows that all have ``f`` among the tombstones."""
+        storage, stable = self.node(0).storage, self.node(0).replica.editor.stable
+        found = [one for _, siblings in storage.listed(ROWS) for one in siblings]
+        values = [storage.load(one).value for one in found if covers(stable, one.dot)]
+        return any(
+            State.of(value.removeprefix(INTERNAL_VALUE)).has_expired(b"f")
+            for value in filter(None, values)
         )
 
     def test_the_primary_undoes_nothing(self) -> None:
@@ -181,6 +226,20 @@ class WholeTests(FieldCase):
         self.cluster.advance(10)
         self.injector.heal()
         self.cluster.advance(25)
+        self.assertEqual([self.stored(at) for at in range(3)], [b""] * 3)
+
+    def test_expired_counts_leave_nothing(self) -> None:
+        """The key ends when each side deletes one of the fields that were left."""
+        self.send(0, "HSET h a 1 b 1")
+        for n in range(20):
+            self.send(0, f"HINCRBY h u{n} 1; HEXPIRE h 3 FIELDS 1 u{n}")
+        self.cluster.advance(20)
+        self.cut_off()
+        self.send(0, "HDEL h a")
+        self.send(2, "HDEL h b")
+        self.injector.heal()
+        self.cluster.advance(30)
+        self.assert_everywhere("KEYS *", [])
         self.assertEqual([self.stored(at) for at in range(3)], [b""] * 3)
 
     def test_tombstones_wait_for_an_absent_member(self) -> None:
@@ -293,20 +352,3 @@ class PagedTests(WholeTests):
     """The same with hashes in pages."""
 
     size = TINY
-
-    def test_a_page_with_expired_increments_stays(self) -> None:
-        """
-        An ``HSET`` of the field must see the increments, since a concurrent write that
-        splits a page above may bring them back.
-        """
-        keys = [f"h{n}" for n in range(4)]
-        for key in keys:
-            others = OTHERS.replace("o", key)
-            self.send(0, f"HSET h {others}; {COUNTED}; HPEXPIRE h 200 {F}", key)
-        self.cluster.advance(15)
-        storage = self.node(0).storage
-        rows = [one for _, siblings in storage.listed(ROWS) for one in siblings]
-        values = [storage.load(one).value for one in rows if one.key[0] == ROWS]
-        pages = [State.of(value[1:]) for value in values if value]
-        self.assertEqual(sum(page.has_expired(b"f") for page in pages), len(keys))
-        self.assertEqual([self.field(0, key) for key in keys], [None] * len(keys))

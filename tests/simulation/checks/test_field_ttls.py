@@ -61,3 +61,8 @@ class JoinTests(SynchronousTestCase):
         self.assert_noticed(
             "remove_overtaken", lambda *_: None, [COUNT], [expire(300)], [COUNT]
         )
+
+    def test_a_late_write(self) -> None:
+        """A written number must not include a count that had expired."""
+        counted, written = [COUNT, expire(300)], ["HSET key name number"]
+        self.assert_noticed("remove_overtaken", lambda *_: None, [], counted, written)

@@ -54,6 +54,13 @@ MUTATIONS = (
     ),
     Mutation(
         "R63",
+        "a write after the expiry adds to the old count",
+        "if cell.amount() is not None and any(",
+        "if False and any(",
+        f"{WHOLE}a_sealed_hash_does_not_return",
+    ),
+    Mutation(
+        "R63",
         "the TTL of a field keeps its tree against a delete",
         "self.paging.has_ttls = self.draft.changed = True",
         "self.paging.has_ttls = True; self._record_in_head(adds=True)",

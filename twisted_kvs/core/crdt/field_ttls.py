@@ -18,11 +18,12 @@ Rule: R63, TTLs of fields.
 from __future__ import annotations
 
 from functools import lru_cache
+from itertools import filterfalse
 from typing import NamedTuple
 
 from msgspec.msgpack import Decoder
 
-from .cells import PRUNED, TAG_BYTES, Cell, make_tag
+from .cells import PRUNED, STAMP_BYTES, TAG_BYTES, Cell, make_tag
 from .contents import Expiries, Items, has_field_ttls, unpack_content
 from .state import History, State
 
@@ -95,8 +96,11 @@ def stays_expired(name: bytes, joined: Cell, siblings: tuple[State, State]) -> b
 
 def remove_overtaken(cells: tuple[Cell, Cell], one: History, other: History) -> None:
     """
-    Before a join, remove a field from a sibling if the other sibling has incremented it
-    after its expiry.  Otherwise a counter for a new period would include the old one.
+    Before a join, remove a field from a sibling if the other sibling has incremented or
+    written it after its expiry.  Otherwise the new value would include the old count.
+
+    That needs no unseen increments: compaction may have sealed the expired field at one
+    node, and a concurrent write of its hash or page brings it back from another.
     """
     first, second = cells
     overtaken = _is_overtaken(first, one, second), _is_overtaken(second, other, first)
@@ -107,10 +111,16 @@ def remove_overtaken(cells: tuple[Cell, Cell], one: History, other: History) -> 
 
 def _is_overtaken(cell: Cell, history: History, other: Cell) -> bool:
     """
-    Return whether ``other`` has an increment from after the expiry of ``cell``.
+    Return whether ``other`` has a change from after the expiry of ``cell`` that would
+    add up with it.
 
     :param history: the history of the sibling with ``cell``.
     """
+    if cell.amount() is not None and any(
+        int.from_bytes(entry[:STAMP_BYTES]) >= cell.expires()
+        for entry in filterfalse(history.has_seen, other.entries)
+    ):
+        return True
     unseen = [
         share
         for writer, share in other.shares.items()

@@ -148,16 +148,6 @@ def is_empty_page(value: bytes) -> bool:
     return value[3:5] == _NO_ITEMS
 
 
-def has_expired_increments(page: State) -> bool:
-    """
-    Return whether a page has an expired field that was incremented.
-
-    Such a page must not be sealed.  A concurrent write of the page would bring the
-    increments back, and a later ``HSET`` of the field could not have replaced them.
-    """
-    return any(page.cell(name).shares for name in page.expired_names())
-
-
 def is_page_with_ttls(value: bytes) -> bool:
     """Return whether a stored page has fields with TTLs, without decoding it."""
     return value.startswith(FIELD_TTLS_PREFIX, 1)

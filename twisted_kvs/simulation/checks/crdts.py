@@ -72,7 +72,7 @@ from twisted_kvs.simulation.model.crdt_ttl import (
 from twisted_kvs.simulation.model.field_ttls import (
     SETS_TTL,
     FieldExpiries,
-    after_late_increments,
+    after_late_changes,
     set_ttl,
     simplified,
 )
@@ -318,7 +318,7 @@ class CrdtChecks:
         ttls = {ttl for model in known for ttl in model.field_ttls}
         is_hash = known and known[0].write.key == HASH
         effects = {effect for model in known for effect in model.added}
-        bounds = after_late_increments(known, bounds)
+        bounds = after_late_changes(known, bounds)
         return FieldExpiries(ttls, self._field_ttls if is_hash else (), effects, bounds)
 
     def _unexpired(self, known: Sequence[ModelVersion], bounds: Bounds) -> Bounds:

@@ -39,12 +39,7 @@ from twisted_kvs.core.crdt.heads import trees_of
 from twisted_kvs.core.crdt.ranking import Ranking
 from twisted_kvs.core.crdt.state import Paging, State
 from twisted_kvs.core.keys.rows import ROWS, head_of, rows_of
-from twisted_kvs.core.pages.paths import (
-    PAGE,
-    has_expired_increments,
-    parse_page_name,
-    path_of,
-)
+from twisted_kvs.core.pages.paths import PAGE, parse_page_name, path_of
 from twisted_kvs.core.pages.tree import NotReady, PageTree, RowIndex
 from twisted_kvs.core.versions import Antichain, Version, visible
 from twisted_kvs.simulation.model.jobs import SCORED
@@ -267,9 +262,7 @@ class PageChecks:
             if pages and tree in pages.trees and pages.is_leaf(path):
                 over = pages.over(path)
                 if not (
-                    any(map(has_expired_increments, pages.at(path)))
-                    or pages.join(over).items
-                    or pages.join(pages.at(path) + over).items
+                    pages.join(over).items or pages.join(pages.at(path) + over).items
                 ):
                     return f"the empty page {path!r}"
         return None

@@ -74,14 +74,16 @@ def _current_in(model: ModelVersion) -> set[FieldTtl]:
 
 
 def _overtaken(models: set[ModelVersion], ttls: set[FieldTtl]) -> set[Effect]:
-    """Return the effects whose field another side has incremented after its expiry."""
+    """Return the effects whose field another side has changed after its expiry."""
     effects = set[Effect]()
-    increments = {e for model in models for e in model.added if e.is_incr}
+    changes = {effect for model in models for effect in model.added}
     for model in models:
-        unseen = increments - model.added if model.field_ttls else set()
+        unseen = changes - model.added if model.field_ttls else set()
         for ttl in _current_in(model) if unseen else ():
+            is_counted = any(e.is_incr and e.item == ttl.item for e in model.live)
             for late in unseen:
-                if late.item == ttl.item and late.latest_us >= ttl.expires:
+                is_late = late.item == ttl.item and late.latest_us >= ttl.expires
+                if is_late and (late.is_incr or is_counted):
                     renewals = [
                         t for t in ttls if late in t.heirs and ttl in t.replaced
                     ]
@@ -90,12 +92,13 @@ def _overtaken(models: set[ModelVersion], ttls: set[FieldTtl]) -> set[Effect]:
     return effects
 
 
-def after_late_increments(known: Sequence[ModelVersion], bounds: Bounds) -> Bounds:
+def after_late_changes(known: Sequence[ModelVersion], bounds: Bounds) -> Bounds:
     """
-    Return the bounds without the effects that a late increment may, or must, remove.
+    Return the bounds without the effects that a late change may, or must, remove.
 
     A field counts as removed if another side has incremented it after its expiry,
-    without renewing its TTL.
+    without renewing its TTL.  So does a field with increments that another side has
+    written after its expiry.
     """
     ttls = {ttl for model in known for ttl in model.field_ttls}
     if not ttls:
@@ -105,7 +108,7 @@ def after_late_increments(known: Sequence[ModelVersion], bounds: Bounds) -> Boun
     # With more siblings or TTLs, the order of the joins matters.
     for ttl in () if any(model.is_eviction for model in models) else ttls:
         others = {e for m in known for e in m.added - ttl.seen if e.item == ttl.item}
-        is_late = [e.is_incr and e.origin.ts >= ttl.expires for e in others] == [True]
+        is_late = [e.origin.ts >= ttl.expires for e in others] == [True]
         # A long step judges expiry by its start, and gets its timestamp at its end.
         is_late = is_late and others.isdisjoint(ttl.heirs)
         is_last = all(t in ttl.replaced for t in ttls - {ttl} if t.item == ttl.item)
