@@ -146,7 +146,7 @@ def mset(keyspace: Keyspace, args: Args) -> Reply:
 def msetnx(keyspace: Keyspace, args: Args) -> Reply:
     """MSETNX, SETNX: write string values only if none of the keys exists."""
     pairs = _pairs(keyspace, args)
-    if any(map(keyspace.has, keyspace.prefetching([key for key, _ in pairs]))):
+    if any(map(keyspace.has, keyspace.prefetching(list(dict(pairs))))):
         return 0
     for key, value in args.meter.each(pairs):
         _put(keyspace, key, value)
