@@ -7,6 +7,7 @@ from contextlib import suppress
 
 from twisted_kvs.commands.args import Args, wrong_count
 from twisted_kvs.commands.keyspace.keyspace import Keyspace
+from twisted_kvs.commands.meter import KEY_US
 from twisted_kvs.commands.node_state.step_context import KeyValue
 from twisted_kvs.commands.replies import OK, RedisError, Reply
 from twisted_kvs.core.messages.requests import StepKind
@@ -131,7 +132,11 @@ def getex(keyspace: Keyspace, args: Args) -> Reply:
 def _pairs(keyspace: Keyspace, args: Args) -> list[tuple[str, bytes]]:
     if len(args) % 2:
         raise wrong_count(args.name)
-    return [(args.key(), args.value(keyspace.converted)) for _ in range(len(args) // 2)]
+    converted = keyspace.converted
+    pairs = [(args.key(), args.value(converted)) for _ in range(len(args) // 2)]
+    # A repeated key is written again, for its event; only its first use is charged.
+    args.meter.charge_overhead(KEY_US * (len(pairs) - len(dict(pairs))))
+    return pairs
 
 
 def mset(keyspace: Keyspace, args: Args) -> Reply:
