@@ -51,8 +51,15 @@ class DemoTests(CommandCase):
                 put(HTTPS + self.demo.names[number], "k", value).status, 201
             )
         self.assertEqual(self.values("k"), ["red", "blue", "blue", "blue"])
+        self.heal_and_ask_why()
+
+    def heal_and_ask_why(self) -> None:
+        """Heal the network; blue must win, and the list of conflicts must say so."""
         self.assertEqual(self.demo.order("heal").status, 200)
         wait_until("all agree", lambda: self.values("k") == ["blue"] * 4)
+        # Until then, kvs says that its list may be incomplete.
+        proxy = HTTPS + self.demo.names[3]
+        wait_until("the proxy reaches all", lambda: len(status(proxy)["alive"]) == 4)
         reason = b'"blue" won over "red"'
         # Later than that, since node 0 may learn first.
         wait_until("all know why", lambda: reason in self.kvs("why", "k"))
@@ -65,10 +72,7 @@ class DemoTests(CommandCase):
         self.assertEqual(self.demo.order("cut 3").status, 200)
         wait_until("it finds no value", lambda: get(proxy, "k").status == 404)
         self.assertEqual(put(proxy, "k", "blue").status, 201)
-        self.assertEqual(self.demo.order("heal").status, 200)
-        wait_until("all agree", lambda: self.values("k") == ["blue"] * 4)
-        reason = b'"blue" won over "red"'
-        wait_until("all know why", lambda: reason in self.kvs("why", "k"))
+        self.heal_and_ask_why()
 
     def test_kill_and_start(self) -> None:
         """A node that is killed has its data when it is started again."""
