@@ -11,6 +11,7 @@ from tests.selection import slow
 from twisted_kvs.core.memory_limits import PLENTY
 from twisted_kvs.core.messages.losses import AskLosses
 from twisted_kvs.core.replica.operations.step_snapshot import StepSnapshot
+from twisted_kvs.core.replica.records import event_records
 from twisted_kvs.core.values import merges
 from twisted_kvs.requests.write import long_batches, long_writes
 
@@ -167,6 +168,11 @@ class RenewalTests(StoredCase):
         self.cluster.advance(1)
         self.renew_all()
         self.assertEqual(sorted(told(subscriber)), sorted(f"{k} expire" for k in KEYS))
+
+    def test_derived_events(self) -> None:
+        """The same without an event record, so that the versions are compared."""
+        self.patch(event_records, "RECORDS_BYTES_MAX", 0)
+        self.test_events()
 
     def test_transaction_of_renewals(self) -> None:
         """It loads each value only when it writes it."""

@@ -84,6 +84,6 @@ MUTATIONS = (
         "keyspace events compare two versions without their values",
         "one, other = load(old), load(new)",
         "one, other = old, new",
-        _UNREAD + "RenewalTests.test_events",
+        _UNREAD + "RenewalTests.test_derived_events",
     ),
 )
