@@ -134,7 +134,7 @@ def _pairs(keyspace: Keyspace, args: Args) -> list[tuple[str, bytes]]:
         raise wrong_count(args.name)
     converted = keyspace.converted
     pairs = [(args.key(), args.value(converted)) for _ in range(len(args) // 2)]
-    # A repeated key is written again, for its event; only its first use is charged.
+    # Each repeat of a key is written for its event, but has no lookup to charge it.
     args.meter.charge_overhead(KEY_US * (len(pairs) - len(dict(pairs))))
     return pairs
 

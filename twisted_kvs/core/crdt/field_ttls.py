@@ -99,8 +99,8 @@ def remove_overtaken(cells: tuple[Cell, Cell], one: History, other: History) -> 
     Before a join, remove a field from a sibling if the other sibling has incremented or
     written it after its expiry.  Otherwise the new value would include the old count.
 
-    That needs no unseen increments: compaction may have sealed the expired field at one
-    node, and a concurrent write of its hash or page brings it back from another.
+    This can happen even after all nodes had the old count.  One node seals the expired
+    field and writes it anew, while another writes the hash that still has the count.
     """
     first, second = cells
     overtaken = _is_overtaken(first, one, second), _is_overtaken(second, other, first)
