@@ -40,6 +40,18 @@ def renewed(old: Draft) -> Draft:
     return draft
 
 
+def written_late() -> Draft:
+    """Return a hash whose field is written by a side that has not seen it before."""
+    (draft := edit(None, C, LATE)).put({F: b"7"})
+    return draft
+
+
+def merged(*drafts: Draft) -> Draft:
+    """Return a hash that a node has written after a join."""
+    siblings = [Dated(one.close(), LATE, one.state.expires) for one in drafts]
+    return Draft(join_values(siblings).state, count(LATE + 100).__next__, C, LATE)
+
+
 def joined(*drafts: Draft) -> tuple[bytes | None, int | None]:
     """Return the value and the expiry time of the field in a join."""
     siblings = [Dated(one.close(), LATE, one.state.expires) for one in drafts]
@@ -86,3 +98,33 @@ class JoinTests(SynchronousTestCase):
             tree = PageTree("h", head, lambda _: rows, RowIndex())  # noqa: B023 - used at once
             shown.add(tree.join(tree.at("")).items[F])
         self.assertEqual(len(shown), 1)
+
+
+class LateWriteTests(SynchronousTestCase):
+    """A side writes a field after the expiry of another side's count (rule 5)."""
+
+    def assert_joined(self, one, other, expected):
+        self.assertEqual([joined(one, other), joined(other, one)], [expected] * 2)
+
+    def test_a_stale_ttl(self):
+        """A sibling that has missed a renewal does not undo the join that kept it."""
+        both = merged(renewed(old := counted()), written_late())
+        self.assert_joined(both, old, (b"12", None))
+
+    def test_a_ttl_that_comes_later(self):
+        """The writing side has got the count first, and its TTL afterwards."""
+        (old := edit(None, A, START)).add(F, 5)
+        (timed := edit(old, A, START + 10)).expire_fields({F: SOON})
+        self.assert_joined(merged(old, written_late()), timed, (b"7", None))
+
+    def test_a_clock_that_is_ahead(self):
+        """A write that has expired before the count does not remove it."""
+        (early := written_late()).expire_fields({F: START - 10})
+        self.assert_joined(early, counted(), (b"5", SOON))
+
+    def test_equal_ttls(self):
+        """The writing side has got the TTL first, and the count afterwards."""
+        (old := edit(None, A, START)).put({F: b"1"})
+        old.expire_fields({F: SOON})
+        (more := edit(old, B, START + 100)).add(F, 5)
+        self.assert_joined(merged(old, written_late()), more, (b"7", None))

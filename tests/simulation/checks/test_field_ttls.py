@@ -8,6 +8,7 @@ from tests.protocol.written import LOCAL, play
 from tests.selection import slow
 from twisted_kvs.core.crdt import join
 from twisted_kvs.simulation.checks.crdts import HASH
+from twisted_kvs.simulation.model.crdt_spec import WRITTEN
 from twisted_kvs.simulation.violation import Violation
 
 COUNT = "HINCRBY key name power"
@@ -66,3 +67,30 @@ class JoinTests(SynchronousTestCase):
         """A written number must not include a count that had expired."""
         counted, written = [COUNT, expire(300)], ["HSET key name number"]
         self.assert_noticed("remove_overtaken", lambda *_: None, [], counted, written)
+
+    def test_a_renewed_count(self) -> None:
+        """A TTL that was renewed in time excuses no loss of the count."""
+        renewed = [COUNT, expire(900), expire(10**7)]
+        self.assert_noticed(
+            "remove_overtaken",
+            lambda cells, *_: [cell.remove(1) for cell in cells if cell.ttls],
+            [],
+            renewed,
+            ["HSET key name number"],
+        )
+
+    def test_a_third_side(self) -> None:
+        """An increment may get the TTL of a second side, and so yield to a third."""
+        simulation = play("advance milliseconds=700", settings=LOCAL, nodes=3, k=3)
+        for node in 0, 1:
+            simulation.injector.cut_off(node)
+        simulation.cluster.advance(4)
+        late, other = "HSET key name number", "HSET key other number"
+        steps = (0, COUNT), (0, expire(2500)), (1, COUNT), (2, other), (2, late)
+        for node, form in (*steps, (0, other), (1, other)):
+            simulation.crdt_clients.ask(node, form, HASH, "x")
+            simulation.cluster.advance(1)
+        simulation.injector.heal()
+        simulation.cluster.advance(3)
+        shown = simulation.crdt_clients.ask(0, "HGET key name", HASH, "x")
+        self.assertEqual(int(shown) % WRITTEN, 0)

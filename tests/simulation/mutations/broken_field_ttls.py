@@ -7,6 +7,7 @@ from tests.simulation.mutations.mutation import Mutation
 WHOLE = "tests.protocol.test_field_ttls.WholeTests.test_"
 PAGED = "tests.protocol.test_field_ttls.PagedTests.test_"
 JOIN = "tests.core.crdt.test_field_ttls.JoinTests.test_"
+LATE = "tests.core.crdt.test_field_ttls.LateWriteTests.test_"
 
 MUTATIONS = (
     Mutation(
@@ -55,9 +56,37 @@ MUTATIONS = (
     Mutation(
         "R63",
         "a write after the expiry adds to the old count",
-        "if cell.amount() is not None and any(",
-        "if False and any(",
+        "        or _has_late_write(cell, history, rival, rival_history)\n",
+        "",
         f"{WHOLE}a_sealed_hash_does_not_return",
+    ),
+    Mutation(
+        "R63",
+        "a stale TTL removes a count that was renewed",
+        "if shares & _shares_left(other) and all(",
+        "if False and all(",
+        f"{LATE}a_stale_ttl",
+    ),
+    Mutation(
+        "R63",
+        "a count stays if the writing side has got it before its TTL",
+        " and all(map(other_history.has_seen, cell.ttls)):",
+        ":",
+        f"{LATE}a_ttl_that_comes_later",
+    ),
+    Mutation(
+        "R63",
+        "an expired write of a fast clock removes a count",
+        "min(int.from_bytes(entry[:STAMP_BYTES]), other.expires() - 1)",
+        "int.from_bytes(entry[:STAMP_BYTES])",
+        f"{LATE}a_clock_that_is_ahead",
+    ),
+    Mutation(
+        "R63",
+        "equal TTLs let a late write add to the old count",
+        "if cell.ttls or other_cell.ttls:",
+        "if cell.ttls != other_cell.ttls:",
+        f"{LATE}equal_ttls",
     ),
     Mutation(
         "R63",

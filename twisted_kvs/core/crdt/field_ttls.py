@@ -103,24 +103,41 @@ def remove_overtaken(cells: tuple[Cell, Cell], one: History, other: History) -> 
     field and writes it anew, while another writes the hash that still has the count.
     """
     first, second = cells
-    overtaken = _is_overtaken(first, one, second), _is_overtaken(second, other, first)
+    overtaken = [
+        _has_late_increment(cell, history, rival)
+        or _has_late_write(cell, history, rival, rival_history)
+        for cell, history, rival, rival_history in (
+            (first, one, second, other),
+            (second, other, first, one),
+        )
+    ]
     for cell, is_overtaken in zip(cells, overtaken, strict=True):
         if is_overtaken:
             cell.remove(cell.expires())
 
 
-def _is_overtaken(cell: Cell, history: History, other: Cell) -> bool:
+def _has_late_write(
+    cell: Cell, history: History, other: Cell, other_history: History
+) -> bool:
+    """Return whether ``other`` has a write from after the expiry of a count."""
+    if not (shares := _shares_left(cell)):
+        return False
+    if shares & _shares_left(other) and all(map(other_history.has_seen, cell.ttls)):
+        # An earlier join has kept the count beside the write: it knew of a renewal.
+        return False
+    # The write came before its own expiry, even if its writer's clock was ahead.
+    return any(
+        min(int.from_bytes(entry[:STAMP_BYTES]), other.expires() - 1) >= cell.expires()
+        for entry in filterfalse(history.has_seen, other.entries)
+    )
+
+
+def _has_late_increment(cell: Cell, history: History, other: Cell) -> bool:
     """
-    Return whether ``other`` has a change from after the expiry of ``cell`` that would
-    add up with it.
+    Return whether ``other`` has an increment from after the expiry of ``cell``.
 
     :param history: the history of the sibling with ``cell``.
     """
-    if cell.amount() is not None and any(
-        int.from_bytes(entry[:STAMP_BYTES]) >= cell.expires()
-        for entry in filterfalse(history.has_seen, other.entries)
-    ):
-        return True
     unseen = [
         share
         for writer, share in other.shares.items()

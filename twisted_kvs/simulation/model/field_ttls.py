@@ -73,6 +73,37 @@ def _current_in(model: ModelVersion) -> set[FieldTtl]:
     return _current(model.field_ttls)
 
 
+def _is_renewed_everywhere(
+    ttl: FieldTtl, late: Effect, models: set[ModelVersion]
+) -> bool:
+    """Return whether a TTL was changed in time, and no other side has built on it."""
+    return any(
+        late not in renewal.seen
+        and all(
+            other in model.sources or renewal in other.field_ttls
+            for other in models
+            if ttl in other.field_ttls
+        )
+        for model in models
+        for renewal in model.field_ttls
+        if renewal.origin is model.write and ttl in renewal.replaced
+    )
+
+
+def _of_third_sides(
+    ttl: FieldTtl, late: Effect, models: set[ModelVersion]
+) -> set[Effect]:
+    """Return the increments that may be joined with a TTL before ``late`` comes."""
+    seen = set.intersection(*[model.added for model in models if late in model.added])
+    return {
+        effect
+        for model in models
+        if late not in model.added
+        for effect in model.live - seen
+        if effect.is_incr and effect.item == ttl.item and effect.origin.ts < ttl.expires
+    }
+
+
 def _overtaken(models: set[ModelVersion], ttls: set[FieldTtl]) -> set[Effect]:
     """Return the effects whose field another side has changed after its expiry."""
     effects = set[Effect]()
@@ -83,12 +114,16 @@ def _overtaken(models: set[ModelVersion], ttls: set[FieldTtl]) -> set[Effect]:
             is_counted = any(e.is_incr and e.item == ttl.item for e in model.live)
             for late in unseen:
                 is_late = late.item == ttl.item and late.latest_us >= ttl.expires
-                if is_late and (late.is_incr or is_counted):
+                if not is_late or _is_renewed_everywhere(ttl, late, models):
+                    continue
+                counted = _of_third_sides(ttl, late, models)
+                if late.is_incr or is_counted or counted:
                     renewals = [
                         t for t in ttls if late in t.heirs and ttl in t.replaced
                     ]
                     kept = {e for t in renewals for e in t.effects} - late.removed
-                    effects |= {e for e in model.live - kept if e.item == ttl.item}
+                    lost = (model.live | counted) - kept
+                    effects |= {e for e in lost if e.item == ttl.item}
     return effects
 
 
@@ -132,9 +167,10 @@ class FieldExpiries:
         """Return the allowed expiry times of a field; inf if it may have no TTL."""
         must, may = ({e for e in part if e.item == item} for part in self.bounds)
         ttls = {ttl for ttl in self.known if ttl.item == item}
-        if must != may:
+        winners = self.bounds.winners(item)
+        if any(not (winners and effect.is_incr) for effect in may - must):
             return {math.inf, *[t.expires for t in self.everywhere if t.item == item]}
-        if winners := self.bounds.winners(item):
+        if winners:
             # A TTL belongs to the write for which it was set.  Of the shown write's
             # TTLs that no sibling has changed, the longest holds.
             holding = [_current({t for t in ttls if w in t.effects}) for w in winners]
