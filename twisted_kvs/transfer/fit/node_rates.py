@@ -2,5 +2,5 @@
 
 from __future__ import annotations
 
-READS_PER_S = 19_500
-WRITES_PER_S = 4_070
+READS_PER_S = 18_600
+WRITES_PER_S = 3_700
