@@ -103,26 +103,26 @@ class JoinTests(SynchronousTestCase):
 class LateWriteTests(SynchronousTestCase):
     """A side writes a field after the expiry of another side's count (rule 5)."""
 
-    def assert_joined(self, one, other, expected):
+    def assert_joined(self, one: Draft, other: Draft, expected: object) -> None:
         self.assertEqual([joined(one, other), joined(other, one)], [expected] * 2)
 
-    def test_a_stale_ttl(self):
+    def test_a_stale_ttl(self) -> None:
         """A sibling that has missed a renewal does not undo the join that kept it."""
         both = merged(renewed(old := counted()), written_late())
         self.assert_joined(both, old, (b"12", None))
 
-    def test_a_ttl_that_comes_later(self):
+    def test_a_ttl_that_comes_later(self) -> None:
         """The writing side has got the count first, and its TTL afterwards."""
         (old := edit(None, A, START)).add(F, 5)
         (timed := edit(old, A, START + 10)).expire_fields({F: SOON})
         self.assert_joined(merged(old, written_late()), timed, (b"7", None))
 
-    def test_a_clock_that_is_ahead(self):
+    def test_a_clock_that_is_ahead(self) -> None:
         """A write that has expired before the count does not remove it."""
         (early := written_late()).expire_fields({F: START - 10})
         self.assert_joined(early, counted(), (b"5", SOON))
 
-    def test_equal_ttls(self):
+    def test_equal_ttls(self) -> None:
         """The writing side has got the TTL first, and the count afterwards."""
         (old := edit(None, A, START)).put({F: b"1"})
         old.expire_fields({F: SOON})

@@ -93,4 +93,5 @@ class JoinTests(SynchronousTestCase):
         simulation.injector.heal()
         simulation.cluster.advance(3)
         shown = simulation.crdt_clients.ask(0, "HGET key name", HASH, "x")
+        assert isinstance(shown, bytes)
         self.assertEqual(int(shown) % WRITTEN, 0)
