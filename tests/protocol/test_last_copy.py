@@ -197,6 +197,16 @@ class StopTests(_SlowCopies):
         self.assertGreater(self.stop(0), STALLED_S)
         self.assert_kept(1)
 
+    def test_a_node_that_was_removed_long_ago_stops_at_once(self) -> None:
+        """It has ended its gossip, and so takes all members for dead."""
+        self.begin(3, k=2, commit_s=0.01)
+        self.took_s(self.remove(1, 0))
+        self.cluster.advance(60)
+        with capturedLogs() as logged:
+            self.assertLess(self.stop(0), 1)
+        self.assertNotIn("last copy", " ".join(map(formatEvent, logged)))
+        self.assert_kept(1, 2)
+
     def test_a_member_waits_for_a_replica_that_catches_up(self) -> None:
         """The member is the last replica that serves."""
         self.begin(3, k=2)

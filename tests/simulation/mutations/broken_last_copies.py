@@ -23,6 +23,13 @@ MUTATIONS = (
     ),
     Mutation(
         "R16",
+        "a removed node asks only the members that it believes alive",
+        "names += tuple(name for name in members.view.order if name not in names)",
+        "pass",
+        f"{_TESTS}.StopTests.test_a_node_that_was_removed_long_ago_stops_at_once",
+    ),
+    Mutation(
+        "R16",
         "a member stops while the only other replica catches up",
         "if not members.removed and any(map(self._serves, self._heirs_in_reach())):",
         "if not members.removed:",

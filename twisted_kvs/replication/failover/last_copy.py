@@ -172,7 +172,11 @@ class LastCopy:
 
     def _heirs(self) -> list[Name]:
         members = self.members
-        return [n for n in members.replicas() if not members.peer(n).is_stopping]
+        names = members.replicas()
+        if members.removed:
+            # A removed node ends its gossip, and then takes all members for dead.
+            names += tuple(name for name in members.view.order if name not in names)
+        return [name for name in names if not members.peer(name).is_stopping]
 
     def _heirs_in_reach(self) -> list[Name]:
         members = self.members
