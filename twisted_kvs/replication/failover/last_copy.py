@@ -176,7 +176,7 @@ class LastCopy:
         if members.removed:
             # A removed node ends its gossip, and then takes all members for dead.
             names += tuple(name for name in members.view.order if name not in names)
-        return [name for name in names if not members.peer(name).is_stopping]
+        return [n for n in names if not members.peer(n).is_stopping]
 
     def _heirs_in_reach(self) -> list[Name]:
         members = self.members
