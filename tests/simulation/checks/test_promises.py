@@ -8,6 +8,7 @@ from tests.selection import slow
 from twisted_kvs.core.messages.peer import AskVote, PushAnswer, Vote
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.simulation.excuses.events import Event
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.violation import Violation
 
@@ -47,6 +48,28 @@ class PromiseTests(SynchronousTestCase):
         asked = AskVote(header=header, base={}, upto=self.written)
         self.cluster.network.sends(self.primary.boot_id, Vote(granted=True), asked)
         self.assert_broken("votes")
+
+
+class SecondCopyTests(SynchronousTestCase):
+    """A node with a full disk is removed while another node takes a write."""
+
+    def excuses(self, removed: int) -> list[Event | None]:
+        simulation = Simulation(Settings(), nodes=4, k=2)
+        simulation.cluster.advance(8)
+        simulation.injector.full(removed, True)
+        simulation.clients.put(0, 0, 0)
+        simulation.injector.view(0, removed)
+        simulation.cluster.advance(0.5)
+        counts = simulation.monitor.verdicts.counts
+        return [excuse for name, excuse in counts if name == "durability: second copy"]
+
+    def test_the_other_replica(self) -> None:
+        """It has refused the push, and its successor was still a proxy."""
+        self.assertEqual(self.excuses(1), [Event.OVERLOAD])
+
+    def test_a_proxy(self) -> None:
+        """It would have got no push, so it is no excuse."""
+        self.assertEqual(self.excuses(3), [None])
 
 
 @slow

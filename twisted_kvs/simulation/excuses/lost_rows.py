@@ -14,18 +14,8 @@ Rules: R28, lost writes; R42, sequences and rows.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
-import msgspec
-
-from twisted_kvs.commands.sequences.row_buffer import Row
-from twisted_kvs.core.crdt.join import spare_stale_pushes
-from twisted_kvs.core.crdt.sequences.lanes import join_lanes, overlaps, parse_row_name
-from twisted_kvs.core.crdt.state import State
-from twisted_kvs.core.keys.rows import INTERNAL_VALUE, rows_of
-from twisted_kvs.core.values import merges
-from twisted_kvs.core.versions import Version
-from twisted_kvs.simulation.model.oracle import Oracle, Write
+from twisted_kvs.simulation.model.lists import elements_in, named_by
+from twisted_kvs.simulation.model.oracle import Oracle
 from twisted_kvs.simulation.world.cluster import Process
 
 
@@ -40,24 +30,8 @@ def lost_elements(process: Process, key: str, oracle: Oracle) -> int:
         for write in oracle.writes.values()
         if write.counter > cuts.get(write.actor, write.counter)
     ]
-    lost = _elements(given_up, key)
-    if not lost:
+    if not (lost := elements_in(given_up, key)):
         return 0
-    heads = [State.of(v.value) for v in stored if v.key == key and merges(v.value)]
-    spare_stale_pushes(heads)
-    lanes = join_lanes(heads)
-    return sum(
-        name in lanes and overlaps(lanes[name].runs, range(number, number + 1))
-        for name, number in lost - _elements(stored, key)
-    )
-
-
-def _elements(versions: Iterable[Write | Version], key: str) -> set[tuple[bytes, int]]:
-    """Return the lane and number of each element in the rows of the list ``key``."""
-    prefix = rows_of(key)
-    return {
-        (parse_row_name(one.key.removeprefix(prefix))[0], number)
-        for one in versions
-        if one.key.startswith(prefix) and one.value and one.value[:1] == INTERNAL_VALUE
-        for number in msgspec.msgpack.decode(one.value[1:], type=Row)
-    }
+    named = named_by([one for one in stored if one.key == key], lost)
+    kept = {(one.lane, one.number) for one in elements_in(stored, key)}
+    return len({(one.lane, one.number) for one in named} - kept)
