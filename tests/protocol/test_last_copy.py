@@ -71,6 +71,19 @@ class RemovalTests(_SlowCopies):
         self.simulation.injector.kill(1)
         self.assert_kept(2, 3)
 
+    def test_a_busy_node_is_removed_at_a_removed_node(self) -> None:
+        """The other members have served when it last heard them, but are dead."""
+        self.begin(4, k=3, commit_s=0.001)
+        self.took_s(self.remove(1, 0))
+        self.cluster.advance(15)
+        for node in 1, 3:
+            self.simulation.injector.kill(node)
+        self.cluster.advance(5)
+        self.client().put(self.names[2], "only here", "v")
+        self.simulation.injector.pause(2, 2500)
+        with self.assertRaisesRegex(Unanswered, "may have the last copy"):
+            self.took_s(self.remove(0, 2))
+
     def test_the_only_replica_is_removed_at_any_node(self) -> None:
         for at in range(3):
             self.begin(3, k=1)
@@ -201,11 +214,19 @@ class StopTests(_SlowCopies):
         """It has ended its gossip, and so takes all members for dead."""
         self.begin(3, k=2, commit_s=0.01)
         self.took_s(self.remove(1, 0))
-        self.cluster.advance(60)
         with capturedLogs() as logged:
+            self.cluster.advance(60)
             self.assertLess(self.stop(0), 1)
-        self.assertNotIn("last copy", " ".join(map(formatEvent, logged)))
+        text = " ".join(map(formatEvent, logged))
+        self.assertNotRegex(text, "last copy|believed dead")
         self.assert_kept(1, 2)
+
+    def test_a_proxy_does_not_prolong_a_vain_wait(self) -> None:
+        """The disk of the only heir is full."""
+        self.begin(3, k=1)
+        self.simulation.injector.full(1, True)
+        self.took_s(self.remove(2, 0, force=True))
+        self.assertLess(self.stop(0), STALLED_S * 0.6)
 
     def test_a_member_waits_for_a_replica_that_catches_up(self) -> None:
         """The member is the last replica that serves."""

@@ -307,7 +307,7 @@ class OwnStanding:
     def _warn_of_dead(self) -> None:
         members, now = self._members, self._runtime.now()
         for name, due_at in list(self._warning_due_at.items()):
-            if name in self._alive or name not in members.peers:
+            if name in self._alive or name not in members.peers or members.removed:
                 del self._warning_due_at[name]
             elif due_at <= now:
                 del self._warning_due_at[name]

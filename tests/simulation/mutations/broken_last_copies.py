@@ -24,9 +24,16 @@ MUTATIONS = (
     Mutation(
         "R16",
         "a removed node asks only the members that it believes alive",
-        "names += tuple(name for name in members.view.order if name not in names)",
-        "pass",
+        "self._heirs(*silent) if members.removed else self._heirs()",
+        "self._heirs()",
         f"{_TESTS}.StopTests.test_a_node_that_was_removed_long_ago_stops_at_once",
+    ),
+    Mutation(
+        "R16",
+        "a removed node relies on a member that has served before it died",
+        "not any(map(self._serves, self._heirs()))",
+        "not any(map(self._serves, self._possible_heirs()))",
+        f"{_TESTS}.RemovalTests.test_a_busy_node_is_removed_at_a_removed_node",
     ),
     Mutation(
         "R16",

@@ -170,13 +170,16 @@ class LastCopy:
             )
         return obstacle is None
 
-    def _heirs(self) -> list[Name]:
+    def _heirs(self, *others: Name) -> list[Name]:
         members = self.members
-        names = members.replicas()
-        if members.removed:
-            # A removed node ends its gossip, and then takes all members for dead.
-            names += tuple(name for name in members.view.order if name not in names)
+        names = *members.replicas(), *others
         return [n for n in names if not members.peer(n).is_stopping]
+
+    def _possible_heirs(self) -> list[Name]:
+        """Return whom to ask: a removed node ends its gossip, so all fall silent."""
+        members = self.members
+        silent = [name for name in members.view.order if name not in members.alive()]
+        return self._heirs(*silent) if members.removed else self._heirs()
 
     def _heirs_in_reach(self) -> list[Name]:
         members = self.members
@@ -277,7 +280,7 @@ class LastCopy:
             now = runtime.now()
             heirs = {
                 name: copies.setdefault(name, _Copy(now, now))
-                for name in self._heirs()
+                for name in self._possible_heirs()
                 if name != leaver
             }
             if any(copy.is_complete for copy in heirs.values()):
