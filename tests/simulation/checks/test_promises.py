@@ -67,6 +67,22 @@ class SecondCopyTests(SynchronousTestCase):
         """It has refused the push, and its successor was still a proxy."""
         self.assertEqual(self.excuses(1), [Event.OVERLOAD])
 
+    def test_a_write_behind_the_refused_one(self) -> None:
+        """The third write is still in the queue, and is never pushed."""
+        simulation = Simulation(Settings(), nodes=3, k=2)
+        cluster = simulation.cluster
+        cluster.advance(8)
+        cluster.disks[simulation.names[1]].delay_s = 0.002, 0.002
+        simulation.injector.full(1, True)
+        for number in range(3):
+            simulation.clients.put(number, 0, number)
+            cluster.advance(0.001)
+        cluster.advance(0.001)
+        simulation.injector.view(0, 1)
+        cluster.advance(0.3)
+        counts = simulation.monitor.verdicts.counts
+        self.assertEqual(counts["durability: second copy", Event.OVERLOAD], 3)
+
     def test_a_proxy(self) -> None:
         """It would have got no push, so it is no excuse."""
         self.assertEqual(self.excuses(3), [None])
