@@ -147,6 +147,19 @@ class WholeTests(FieldCase):
             (f"{COUNTED}; {ENDS}", "", f"{LONG}; {WAIT}; HINCRBY h f 2", (7, 1000)),
         )
 
+    def test_a_late_increment_with_a_ttl_of_its_own(self) -> None:
+        """Rule 5: it does not end with an expired write that it has never seen."""
+        late, ended = f"{WAIT}; HINCRBY h f 2; {LONG}", f"HSET h f 1; {SHORT}"
+        self.race(
+            ("", ended, f"{COUNTED}; {late}", (7, 1000)),
+            ("", ended, f"{SET}; {late}", (7, 1000)),
+        )
+
+    def test_a_ttl_after_a_removal(self) -> None:
+        """Rule 5: the side that has removed the write renews concurrent increments."""
+        renews = f"HDEL h f; HINCRBY h f 1; {LONG}; {WAIT}; HINCRBY h f 1"
+        self.race((f"{SET}; {ENDS}", "HINCRBY h f 3", renews, (5, 1000)))
+
     def test_a_sealed_count_does_not_return(self) -> None:
         """The expired field is all that its page holds."""
         self.outlive_seal(f"HSET h {OTHERS.replace('o', 'h0')}", SHORT)

@@ -55,6 +55,20 @@ MUTATIONS = (
     ),
     Mutation(
         "R63",
+        "a late increment with a TTL ends with a write that it has never seen",
+        "if is_unknown or all(",
+        "if all(",
+        f"{WHOLE}a_late_increment_with_a_ttl_of_its_own",
+    ),
+    Mutation(
+        "R63",
+        "a TTL after the removal of a write renews no increment",
+        "not all(map(other_history.has_seen, shown))",
+        "True",
+        f"{WHOLE}a_ttl_after_a_removal",
+    ),
+    Mutation(
+        "R63",
         "a write after the expiry adds to the old count",
         "        or _has_late_write(cell, history, rival, rival_history)\n",
         "",

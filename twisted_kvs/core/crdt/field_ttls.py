@@ -104,7 +104,7 @@ def remove_overtaken(cells: tuple[Cell, Cell], one: History, other: History) -> 
     """
     first, second = cells
     overtaken = [
-        _has_late_increment(cell, history, rival)
+        _has_late_increment(cell, history, rival, rival_history)
         or _has_late_write(cell, history, rival, rival_history)
         for cell, history, rival, rival_history in (
             (first, one, second, other),
@@ -132,7 +132,9 @@ def _has_late_write(
     )
 
 
-def _has_late_increment(cell: Cell, history: History, other: Cell) -> bool:
+def _has_late_increment(
+    cell: Cell, history: History, other: Cell, other_history: History
+) -> bool:
     """
     Return whether ``other`` has an increment from after the expiry of ``cell``.
 
@@ -144,7 +146,10 @@ def _has_late_increment(cell: Cell, history: History, other: Cell) -> bool:
         if share.last > share.spent_at
         and not history.has_seen(make_tag(share.last, writer))
     ]
-    if all(map(history.has_seen, other.holding())):
+    # If the join would show a write that ``other`` has never had, that has no renewal.
+    shown = cell.entries[:1] if cell.entries > other.entries else []
+    is_unknown = not all(map(other_history.has_seen, shown))
+    if is_unknown or all(map(history.has_seen, other.holding())):
         # The increments came before the other's own expiry, whatever their stamps are.
         stamps = [min(share.last, other.expires() - 1) for share in unseen]
         return any(stamp >= cell.expires() for stamp in stamps)
