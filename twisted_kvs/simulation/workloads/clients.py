@@ -17,7 +17,7 @@ from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.causality import Name, actor_name, covers, lacking
-from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.errors import KVSError, error_of
 from twisted_kvs.core.gc.bulk_seals import BULK_KEYS_MIN
 from twisted_kvs.core.messages.options import NO_OPTIONS, ReadOptions, RequestOptions
 from twisted_kvs.core.messages.requests import Hidden, Operation, Selection, Write
@@ -414,6 +414,10 @@ class Clients:
         if self.observe is not None:
             self.observe(f"  {request.node.me} answers: {describe(result)}")
         error = None
+        if isinstance(result, Answer) and result.status >= 500:
+            # A refusal that the primary has returned, and not raised.
+            refusal = error_of(dict(result.headers)["KVS-Error"])
+            result = Failure(refusal(result.body.decode()))
         if isinstance(result, Failure):
             result.trap(KVSError)
             error = result.value
