@@ -14,9 +14,6 @@ import hashlib
 import hmac
 from collections.abc import Iterable, Sequence
 
-from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.hmac import HMAC
-
 from twisted_kvs.core.errors import BadConfiguration
 
 from .secret_lines import ESCAPE_ADVICE, secret_lines
@@ -85,18 +82,16 @@ class Secrets:
         return Secrets(self._secrets, label)
 
 
-def begin_mac(key: bytes, beginning: bytes = b"") -> HMAC:
+def begin_mac(key: bytes, beginning: bytes = b"") -> hmac.HMAC:
     """Return an HMAC-SHA256 for many messages with the same key and beginning."""
-    mac = HMAC(key, SHA256())  # Twice as fast for a message as Python's own.
-    mac.update(beginning)
-    return mac
+    return hmac.new(key, beginning, hashlib.sha256)
 
 
-def finish_mac(begun: HMAC, remainder: bytes) -> bytes:
+def finish_mac(begun: hmac.HMAC, remainder: bytes) -> bytes:
     """Return the HMAC of the beginning and a remainder; ``begun`` stays as it is."""
     mac = begun.copy()
     mac.update(remainder)
-    return mac.finalize()
+    return mac.digest()
 
 
 def parse_secret_file(text: str) -> tuple[bytes, ...]:
