@@ -122,6 +122,15 @@ class LateWriteTests(SynchronousTestCase):
         (early := written_late()).expire_fields({F: START - 10})
         self.assert_joined(early, counted(), (b"5", SOON))
 
+    def test_a_hidden_write_that_has_expired(self) -> None:
+        """The incrementing side has removed only the write that had hidden it."""
+        (hidden := edit(None, A, START)).put({F: b"1"})
+        hidden.expire_fields({F: SOON})
+        (shown := edit(None, B, START + 10)).put({F: b"4"})
+        (late := edit(shown, B, LATE)).remove([F])
+        late.add(F, 2)
+        self.assert_joined(merged(hidden, shown), late, (b"2", None))
+
     def test_equal_ttls(self) -> None:
         """The writing side has got the TTL first, and the count afterwards."""
         (old := edit(None, A, START)).put({F: b"1"})

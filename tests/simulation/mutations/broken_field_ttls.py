@@ -69,9 +69,16 @@ MUTATIONS = (
     ),
     Mutation(
         "R63",
+        "a late increment ends with a hidden write that has expired",
+        "replace(cell, entries=left or cell.entries)",
+        "cell",
+        f"{LATE}a_hidden_write_that_has_expired",
+    ),
+    Mutation(
+        "R63",
         "a write after the expiry adds to the old count",
-        "        or _has_late_write(cell, history, rival, rival_history)\n",
-        "",
+        "if _has_late_write(cell, history, rival, rival_history):",
+        "if False:",
         f"{WHOLE}a_sealed_hash_does_not_return",
     ),
     Mutation(

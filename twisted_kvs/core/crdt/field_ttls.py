@@ -22,10 +22,11 @@ from itertools import filterfalse
 from typing import NamedTuple
 
 from msgspec.msgpack import Decoder
+from msgspec.structs import replace
 
 from .cells import PRUNED, STAMP_BYTES, TAG_BYTES, Cell, make_tag
 from .contents import Expiries, Items, has_field_ttls, unpack_content
-from .state import History, State
+from .state import History, State, surviving_writes
 
 _decode_expiries = Decoder(Expiries | History).decode
 
@@ -103,17 +104,27 @@ def remove_overtaken(cells: tuple[Cell, Cell], one: History, other: History) -> 
     field and writes it anew, while another writes the hash that still has the count.
     """
     first, second = cells
-    overtaken = [
-        _has_late_increment(cell, history, rival, rival_history)
-        or _has_late_write(cell, history, rival, rival_history)
-        for cell, history, rival, rival_history in (
-            (first, one, second, other),
-            (second, other, first, one),
-        )
-    ]
-    for cell, is_overtaken in zip(cells, overtaken, strict=True):
-        if is_overtaken:
-            cell.remove(cell.expires())
+    removed_at = (
+        _overtaken_at(first, one, second, other),
+        _overtaken_at(second, other, first, one),
+    )
+    for cell, stamp in zip(cells, removed_at, strict=True):
+        if stamp is not None:
+            cell.remove(stamp)
+
+
+def _overtaken_at(
+    cell: Cell, history: History, rival: Cell, rival_history: History
+) -> int | None:
+    """Return the expiry of a cell if ``rival`` has changed the field after it."""
+    if _has_late_write(cell, history, rival, rival_history):
+        return cell.expires()
+    # If the rival has removed the write that is shown, a hidden one takes its place.
+    left = sorted(surviving_writes(cell, rival, rival_history), reverse=True)
+    for shown in cell, replace(cell, entries=left or cell.entries):
+        if _has_late_increment(shown, history, rival, rival_history):
+            return shown.expires()
+    return None
 
 
 def _has_late_write(
