@@ -157,7 +157,7 @@ def _has_late_increment(
         if share.last > share.spent_at
         and not history.has_seen(make_tag(share.last, writer))
     ]
-    # If the join would show a write that ``other`` has never had, that has no renewal.
+    # ``other`` cannot have renewed a winning write that it has never seen.
     shown = cell.entries[:1] if cell.entries > other.entries else []
     is_unknown = not all(map(other_history.has_seen, shown))
     if is_unknown or all(map(history.has_seen, other.holding())):
