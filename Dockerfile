@@ -71,7 +71,7 @@ STOPSIGNAL SIGTERM
 # In a container every process is number 1: a pid file would stop the next start.
 CMD ["twistd", "--nodaemon", "--pidfile=", "kvs"]
 # At the end: another revision of the same files is built from what is there.
-ARG VERSION=0.10.0
+ARG VERSION=0.11.0
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="twisted-kvs" \
       org.opencontainers.image.description="A distributed, always available, causally consistent key-value store" \

@@ -15,6 +15,7 @@ from tests.releases.make_store import (
     FORGETTING,
     LINK_FILE,
     LINKED,
+    MIRRORED_LIST,
     SHOP,
     SINGLES,
     WITH_GROUPS,
@@ -114,7 +115,11 @@ class SingleTests(ReleasedCase):
             self.assertIn("NOPERM", send_command(SHOP, "SET price:sent 2"))
             if setup := json.loads(packed.with_name(ANSWERS).read_bytes()).get("setup"):
                 wait_until("the added rule runs", partial(follows_change, "updated"))
-                self.assertEqual(read_setup(), setup)
+                self.assertEqual(read_setup(), {"for_all": []} | setup)
+            wait_until(
+                "the list is mirrored",
+                lambda: len({send_command(end, MIRRORED_LIST) for end in LINKED}) == 1,
+            )
             for node in ends:
                 node.stop()
         self.assertGreater(judged, 0)

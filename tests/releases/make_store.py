@@ -143,6 +143,9 @@ CRDT_WRITES = (
     ),
     f"HSETEX ttl/only EXAT {FIELD_FAR} FIELDS 1 f v",
     "HSETEX ttl/expired PX 500 FIELDS 1 f v",
+    # The store notes the length of a long text (R64).
+    "SET text/long " + '"quoted"' * 4000,
+    *("5:SET flushed/text v", "5:HSET flushed/hash a 1", "5:RPUSH flushed/list a"),
 )
 """CRDTs, names of any bytes and other databases; see ``parse_command``."""
 SIDE_WRITES = (
@@ -158,6 +161,8 @@ SIDE_WRITES = (
     "XACK stream/long many 2{side}-0",
     "HEXPIREAT ttl/whole 999999990{side} FIELDS 2 f3 f5",
     "HEXPIREAT ttl/paged 999999990{side} FIELDS 2 f3 f5",
+    # A clear stays in the store while a member is away (R65).
+    *("5:SET flushed/text {side}", "5:FLUSHDB", "5:SET flushed/after{side} v"),
 )
 """Each side of each partition sends them, with a number of its own."""
 _FIELDS = "f0 f1 f2 f3 f4 f5 new"
@@ -183,6 +188,8 @@ CRDT_READS = (
     *(f"HMGET ttl/{name} {_FIELDS}" for name in ("whole", "paged")),
     *(f"HPEXPIRETIME ttl/{name} FIELDS 7 {_FIELDS}" for name in ("whole", "paged")),
     *("LRANGE list/late 0 -1", "DBSIZE", "3:DBSIZE", "15:DBSIZE"),
+    *("STRLEN text/long", "5:DBSIZE", "5:GET flushed/text", "5:HLEN flushed/hash"),
+    *("5:LLEN flushed/list", *(f"5:GET flushed/after{side}" for side in range(5))),
 )
 CACHED = [f"cache/{number:02}" for number in range(20)]
 """Keys that expire in this order, before all others.  The first ones are evicted."""
@@ -225,11 +232,17 @@ LINKED = {
 }
 """Settings of a head office and its shop."""
 LINK_WRITES = {
-    OFFICE: ("SET price:{word} 1", "LPUSH shop37:jobs {word}"),
+    OFFICE: (
+        *("SET price:{word} 1", "RPUSH price:history {word}"),
+        "LPUSH shop37:jobs {word}",
+    ),
     SHOP: ("SET sale:{word} 1", "LPUSH orders {word}"),
 }
 """Each end sends them twice: with the word ``sent`` while the link is live, and with
 ``waiting`` while the other end is down."""
+MIRRORED_LIST = "LRANGE price:history 0 -1"
+"""The shop stores this list with the mark of a copy."""
+LINK_CHANGE_FOR_ALL = "--pull news:"
 LINK_CHANGE = "--pull menu: --as {shop}:menu: --quota 100MiB"
 """What head office changes later, so that both ends store a setup."""
 REDIS_OFFSET = 10
@@ -361,6 +374,7 @@ def record_link(directory: Path, program: str) -> dict[str, object]:
             wait_ready(node)
             _trade(node.name, "sent")
         wait_until("the link has sent everything", partial(has_traded, "sent"), REST_S)
+        run(f"link set --all {LINK_CHANGE_FOR_ALL} --node {OFFICE}")
         run(f"link set shop37 {LINK_CHANGE} --node {OFFICE}")
         wait_until("the shop follows", partial(follows_change, "sent"), 3 * REST_S)
         wait_until("it reports", lambda: read_setup()["setup"] == "latest", 3 * REST_S)
@@ -380,8 +394,10 @@ def record_link(directory: Path, program: str) -> dict[str, object]:
 
 def read_setup() -> dict[str, object]:
     """Return what head office shows of the shop's setup."""
-    [link] = ask(OFFICE, "GET", "/kvs/links").fields["links"]
-    return {name: link[name] for name in ("setup", "quota", "allow", "office")}
+    answer = ask(OFFICE, "GET", "/kvs/links").fields
+    [link] = answer["links"]
+    setup = {name: link[name] for name in ("setup", "quota", "allow", "office")}
+    return setup | {"for_all": answer["for_all"]}
 
 
 def follows_change(word: str) -> bool:

@@ -130,6 +130,7 @@ spec:
       annotations:
         prometheus.io/path: /metrics
         prometheus.io/port: "8080"
+        prometheus.io/scheme: https
         prometheus.io/scrape: "true"
     spec:
       automountServiceAccountToken: false
@@ -191,18 +192,25 @@ spec:
               value: "/run/kvs/secrets"
             - name: KVS_AUTH_FILE
               value: "/run/kvs/auth"
-            - name: KVS_BODY_BYTES_IN_FLIGHT_MAX
-              value: "67108864"
-            - name: KVS_CONNECTIONS_MAX
-              value: "2000"
+            - name: KVS_TLS
+              value: "require"
+            - name: KVS_TLS_CERT
+              value: "/run/tls/tls.crt"
+            - name: KVS_TLS_KEY
+              value: "/run/tls/tls.key"
+            - name: KVS_TLS_CA
+              value: "/run/tls/ca.crt"
+            - name: KVS_NODE
+              value: "$(POD_NAME).kvs.$(POD_NAMESPACE).svc:8080"
+            - name: KVS_CA
+              value: "/run/tls/ca.crt"
             - name: KVS_DRAIN_S
               value: "10"
-            - name: KVS_OPEN_UNTIL_AUTH
-              value: "true"
           startupProbe:
             httpGet:
               path: /health/live
               port: http
+              scheme: HTTPS
             periodSeconds: 1
             timeoutSeconds: 3
             failureThreshold: 120
@@ -210,6 +218,7 @@ spec:
             httpGet:
               path: /health/live
               port: http
+              scheme: HTTPS
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 3
@@ -217,6 +226,7 @@ spec:
             httpGet:
               path: /health/ready
               port: http
+              scheme: HTTPS
             periodSeconds: 1
             timeoutSeconds: 1
             failureThreshold: 2
@@ -232,10 +242,17 @@ spec:
             - name: secrets
               mountPath: /run/kvs
               readOnly: true
+            - name: tls
+              mountPath: /run/tls
+              readOnly: true
       volumes:
         - name: secrets
           secret:
             secretName: kvs
+            defaultMode: 0440
+        - name: tls
+          secret:
+            secretName: kvs-tls
             defaultMode: 0440
   volumeClaimTemplates:
     - metadata:
