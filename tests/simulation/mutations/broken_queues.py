@@ -1,142 +1,27 @@
-"""Ways to break the rules for lists, pops and blocked clients (R42 to R44)."""
+"""Ways to break the rules of lists and streams."""
 
 from __future__ import annotations
 
-from tests.simulation.mutations.mutation import History, Mutation
+from .mutation import History, Mutation
 
 MUTATIONS = (
     Mutation(
         "R42",
-        "a join drops the elements that a sibling has not seen",
-        "one.history.unseen(name)]",
-        "max([s.history.unseen(name) for s in states])]",
-        "tests.web.test_sequences.LongListTests.test_concurrent_pushes",
+        "a push is placed by the clock alone",
+        "max(distance + 1, int.from_bytes(tag[:STAMP_BYTES]))",
+        "int.from_bytes(tag[:STAMP_BYTES])",
+        History("advance milliseconds=2000; push_behind_clock draw=1"),
     ),
     Mutation(
         "R42",
-        "a join forgets that a sibling has emptied a lane",
-        "one.history.unseen(name)]",
-        "one.history.unseen(name) * (name in lanes)]",
-        "tests.core.crdt.test_lanes.LaneTests.test_join",
-    ),
-    Mutation(
-        "R42",
-        "lanes follow each other, whatever the positions of their elements",
-        "heapq.merge(*parts, reverse=reverse)",
-        "(one for part in parts for one in part)",
-        "tests.resp.test_lists.MergeTests.test_pushes_and_pops",
-    ),
-    Mutation(
-        "R42",
-        "a pop seals a row that has further elements",
-        "overlaps(before, numbers) and not overlaps(lane.runs, numbers)",
-        "overlaps(before, numbers)",
-        "tests.resp.test_lists.OneNodeTests.test_random_commands",
-    ),
-    Mutation(
-        "R42",
-        "the sweeper seals rows that are in use",
-        "is_referenced = overlaps(runs, numbers)",
-        "is_referenced = overlaps([], numbers)",
-        "tests.resp.test_lists.MergeTests.test_a_delete_spares_new_elements",
-    ),
-    Mutation(
-        "R42",
-        "the sweeper does not visit a deleted list",
-        "self._schedule(rows_of(version.key), vv)\n                    self.changed(",
-        "self.changed(",
-        "tests.resp.test_lists.OneNodeTests.test_an_expired_list_frees_its_rows",
-    ),
-    Mutation(
-        "R42",
-        "a sibling that has forgotten a lane removes later pushes to it",
-        "or one.history.has_seen(last_push)",
-        "or last_push",
-        "tests.core.crdt.test_lanes.LaneTests.test_pushes_to_a_forgotten_lane",
-    ),
-    Mutation(
-        "R42",
-        "the writer horizon hides the pushes of a stale node",
-        "if one.history.horizon and not are_current:",
-        "if False:",
-        "tests.core.crdt.test_lanes.LaneTests.test_pushes_of_a_lone_node",
-    ),
-    Mutation(
-        "R43",
-        "a receipt survives a confirmation that has overtaken it",
-        "if is_derived and all(key.startswith(",
-        "if False and all(key.startswith(",
-        "tests.resp.test_queues.ReceiptTests.test_an_early_confirmation",
-    ),
-    Mutation(
-        "R43",
-        "the primary of each site pops",
-        "if not self._context.pops.may_pop:",
-        "if False:",
-        "tests.resp.test_queues.SitesTests.test_no_element_twice",
-    ),
-    Mutation(
-        "R43",
-        "a pop writes no receipt",
-        "keyspace.pops.keep_receipt(key, sequence.draft, Receipt(contents, left))",
+        "a merge keeps both copies of a repeated push",
+        "dropped += [(writer, place) for place in places]",
         "pass",
-        "tests.resp.test_queues.ReceiptTests.test_the_node_of_a_worker_dies",
-    ),
-    Mutation(
-        "R43",
-        "a pop is confirmed although its connection is gone",
-        "misses_reply or self.has_left()",
-        "self.has_left()",
-        "tests.resp.test_queues.ReceiptTests.test_a_connection_breaks_during_a_pop",
-    ),
-    Mutation(
-        "R43",
-        "a pop is confirmed although only a balancer has taken its reply",
-        "replies = self._deliveries.probe(replies, self._run_buffered)",
-        "pass",
-        "tests.resp.test_closed_connections.PopTests.test_behind_a_balancer",
-    ),
-    Mutation(
-        "R43",
-        "a pop is undone although its client wants no reply",
-        "self.is_lost and not self.output.replies_to_skip",
-        "self.is_lost",
-        "tests.resp.test_closed_connections.PopTests.test_without_replies",
-    ),
-    Mutation(
-        "R43",
-        "a pop is undone while a retry may still fetch its element",
-        "receipt.repeatable and now - since < RETRY_WINDOW_S",
-        "False",
-        "tests.web.test_sequences.LostAnswerTests.test_an_idempotency_key",
-    ),
-    Mutation(
-        "R43",
-        "a node stops without confirming its last pops",
-        "while self._to_remove and self._runtime.now() < until:",
-        "while False:",
-        "tests.resp.test_queues.ReceiptTests.test_a_stop_behind_a_slow_confirmation",
-    ),
-    Mutation(
-        "R43",
-        "a node holds no receipt when the primary asks",
-        "if k in known or age < open_s",
-        "if False",
-        "tests.resp.test_queues.ReceiptTests.test_a_late_confirmation",
-    ),
-    Mutation(
-        "R43",
-        "an undone move leaves its element in both lists",
-        "sequence.remove(moved)",
-        "pass",
-        "tests.resp.test_queues.ReceiptTests.test_the_node_of_a_worker_dies",
-    ),
-    Mutation(
-        "R43",
-        "a pop is undone while its confirmation is on the way",
-        "any(one.is_seal for one in self._replica.antichains.durable(key))",
-        "False",
-        "tests.resp.test_queues.ReceiptTests.test_a_confirmation_behind_a_backlog",
+        History(
+            "advance milliseconds=2000; crash_before_answer node=n1 draw=1",
+            k=3,
+            modes=("queues",),
+        ),
     ),
     Mutation(
         "R43",
@@ -151,49 +36,6 @@ MUTATIONS = (
         ),
     ),
     Mutation(
-        "R43",
-        "a replica hands out a pop before its push has arrived",
-        "not (self._expects_push() or self._barriers.has_failed_lately())",
-        "not self._barriers.has_failed_lately()",
-        "tests.protocol.test_pops.CutTests.test_without_sites",
-    ),
-    Mutation(
-        "R43",
-        "a proxy hands out a pop whose writes have not reached its site",
-        "not (self._expects_push() or self._barriers.has_failed_lately())",
-        "not self._expects_push()",
-        "tests.protocol.test_pops.CutTests.test_a_proxy_whose_site_is_cut_off",
-    ),
-    Mutation(
-        "R43",
-        "only a blocked pop waits for the writes that it has seen",
-        "sending.addCallback(self.pass_barrier, client)",
-        "pass",
-        "tests.protocol.test_pops.CutTests.test_a_pop_that_does_not_block",
-    ),
-    Mutation(
-        "R43",
-        "a replica that lags behind hands out no pops",
-        "return isinstance(read, Read) and bool(read.etag)",
-        "return False",
-        "tests.protocol.test_pops.AvailabilityTests.test_a_replica_that_gets_no_writes",
-    ),
-    Mutation(
-        "R43",
-        "a pop waits for writes that its primary lacks",
-        "return isinstance(read, Read) and bool(read.etag)",
-        "return (await self._reads.barrier(past, _AS_REDIS_READ)).fresh",
-        "tests.protocol.test_pops.AvailabilityTests."
-        "test_writes_that_no_node_of_the_side_has",
-    ),
-    Mutation(
-        "R44",
-        "the push to the node of a served client is delayed",
-        "nodes = {ticket.node for ticket in served}",
-        "nodes = set()",
-        "tests.protocol.test_pops.AvailabilityTests.test_no_wait_for_a_delayed_push",
-    ),
-    Mutation(
         "R44",
         "the client that blocked last is served first",
         "return list(self._queues.get(key, ()))",
@@ -201,38 +43,122 @@ MUTATIONS = (
         "tests.resp.test_queues.BlockingTests.test_order",
     ),
     Mutation(
-        "R44",
-        "a push at another site wakes no blocked client",
-        "self.room.written(keys if commit.validate is None else None)",
+        "R49",
+        "a trim spares nothing",
+        "kept_range.stop, late)",
+        "kept_range.stop)",
+        History(
+            "trim_after_heal node=n0; advance milliseconds=2500; "
+            "trim_after_heal node=n1 draw=1; advance milliseconds=2500; "
+            "trim_after_heal node=n2 draw=2; advance milliseconds=2500; "
+            "trim_after_heal node=n3 draw=3; advance milliseconds=2500; "
+            "trim_after_heal node=n4 draw=4; advance milliseconds=2500; "
+            "trim_after_heal node=n5 draw=5; advance milliseconds=2500; "
+            "trim_after_heal node=n6 draw=6; advance milliseconds=2500; "
+            "trim_after_heal node=n7 draw=7"
+        ),
+    ),
+    Mutation(
+        "R49",
+        "a trim spares no element in a row",
+        "if track.name in spared:",
+        "if False:",
+        History(
+            "trim_after_heal node=n0; advance milliseconds=2500; "
+            "trim_after_heal node=n1 draw=1; advance milliseconds=2500; "
+            "trim_after_heal node=n2 draw=2; advance milliseconds=2500; "
+            "trim_after_heal node=n3 draw=3; advance milliseconds=2500; "
+            "trim_after_heal node=n4 draw=4; advance milliseconds=2500; "
+            "trim_after_heal node=n5 draw=5; advance milliseconds=2500; "
+            "trim_after_heal node=n6 draw=6; advance milliseconds=2500; "
+            "trim_after_heal node=n7 draw=7"
+        ),
+    ),
+    Mutation(
+        "R49",
+        "the client's node does not send its record",
+        "if reads.is_used and one.uses_indexes()",
+        "if False",
+        History(
+            "trim_after_heal node=n0; advance milliseconds=2500; "
+            "trim_after_heal node=n1 draw=1; advance milliseconds=2500; "
+            "trim_after_heal node=n2 draw=2; advance milliseconds=2500; "
+            "trim_after_heal node=n3 draw=3; advance milliseconds=2500; "
+            "trim_after_heal node=n4 draw=4; advance milliseconds=2500; "
+            "trim_after_heal node=n5 draw=5; advance milliseconds=2500; "
+            "trim_after_heal node=n6 draw=6; advance milliseconds=2500; "
+            "trim_after_heal node=n7 draw=7"
+        ),
+    ),
+    Mutation(
+        "R49",
+        "the replica keeps no record",
+        "self._node_reads.keep(self._running)",
         "pass",
-        "tests.resp.test_queues.SitesTests.test_pushes_are_local",
+        History(
+            "trim_after_heal node=n0; advance milliseconds=2500; "
+            "trim_after_heal node=n1 draw=1; advance milliseconds=2500; "
+            "trim_after_heal node=n2 draw=2; advance milliseconds=2500; "
+            "trim_after_heal node=n3 draw=3; advance milliseconds=2500; "
+            "trim_after_heal node=n4 draw=4; advance milliseconds=2500; "
+            "trim_after_heal node=n5 draw=5; advance milliseconds=2500; "
+            "trim_after_heal node=n6 draw=6; advance milliseconds=2500; "
+            "trim_after_heal node=n7 draw=7"
+        ),
     ),
     Mutation(
-        "R44",
-        "a try takes an element for which older commands wait",
-        "room.defers(key, self.wait)",
+        "R49",
+        "every unseen insertion is late",
+        "context.has_seen(make_tag(first - 1, name))",
         "False",
-        "tests.resp.test_queues.BlockingTests.test_a_busy_primary",
+        History(
+            "edit_list node=n0; edit_list node=n1 draw=1; "
+            "edit_list node=n2 draw=2; edit_list node=n3 draw=3; "
+            "edit_list node=n4 draw=4; edit_list node=n5 draw=5"
+        ),
     ),
     Mutation(
-        "R44",
-        "a new primary does not learn how long clients have waited",
-        "Wait(self._wait_id, waited_s,",
-        "Wait(self._wait_id, 0.0,",
-        "tests.resp.test_queues.BlockingTests.test_a_failover",
+        "R50",
+        "a delivery does not move the cursor",
+        "group.advance(new)",
+        "pass",
+        History(
+            "work_stream node=n0 draw=1; advance milliseconds=2500; "
+            "work_stream node=n1 draw=2; work_stream_apart node=n0 draw=3"
+        ),
     ),
     Mutation(
-        "R44",
-        "a command stays in the queue after its timeout",
-        "(outcome := await self._try(StepKind.WRITES))",
-        "(outcome := None)",
-        "tests.resp.test_queues.BlockingTests.test_a_timeout_and_a_closed_connection",
+        "R50",
+        "a group goes by the last delivered id",
+        "unread.walk(after(id_at(future_id)) if future_id else None)",
+        "unread.walk(after(id_at(self.cursor.last)))",
+        History(
+            "work_stream_apart node=n0; advance milliseconds=2500; "
+            "work_stream_apart node=n1 draw=1; advance milliseconds=2500; "
+            "work_stream_apart node=n2 draw=2; advance milliseconds=2500; "
+            "work_stream_apart node=n3 draw=3; advance milliseconds=2500; "
+            "work_stream_apart node=n4 draw=4; advance milliseconds=2500; "
+            "work_stream_apart node=n5 draw=5"
+        ),
     ),
     Mutation(
-        "R42",
-        "a push is placed by the clock alone",
-        "max(distance + 1, int.from_bytes(tag[:STAMP_BYTES]))",
-        "int.from_bytes(tag[:STAMP_BYTES])",
-        History("advance milliseconds=2000; push_behind_clock draw=1"),
+        "R50",
+        "a claim forgets the pending entry",
+        "group.put_pending(entry_id, Pending(self.consumer, self.delivered_ms, count))",
+        "group.drop_pending(entry_id)",
+        History(
+            "work_stream node=n0 draw=1; advance milliseconds=2500; "
+            "work_stream node=n1 draw=2; work_stream_apart node=n0 draw=3"
+        ),
+    ),
+    Mutation(
+        "R50",
+        "XACK leaves the item",
+        "self._editable.draft.remove([item])",
+        "pass",
+        History(
+            "work_stream node=n0 draw=1; advance milliseconds=2500; "
+            "work_stream node=n1 draw=2; work_stream_apart node=n0 draw=3"
+        ),
     ),
 )

@@ -114,7 +114,7 @@ class MutationTests(SynchronousTestCase):
         (path,) = patched(mutation)
         for name in (
             path.removeprefix(f"{PACKAGE.parent}/"),
-            "tests/simulation/mutations/broken_functions.py",
+            "tests/simulation/mutations/broken_redis_commands.py",
             "tests/resp/test_functions.py",
         ):
             self.assertIn(mutation, concerned([mutation], [name]), name)
