@@ -432,6 +432,21 @@ class CommandTests(SynchronousTestCase):
             self.assertEqual([one.plan.seed for one in result.broken], seeds)
         self.assertEqual(told[-1], "seed 6 breaks a promise: sessions: wrong")
 
+    def test_a_search_ends_with_the_failing_seeds_of_each_checker(self) -> None:
+        def fail(plan: Plan, *_: object) -> None:
+            raise Violation("sessions" if plan.seed % 2 else "clears", "wrong")
+
+        self.patch(runner, "run", fail)
+        search = "--runs=7", "--seed=4", "--small", "--shrink-minutes=0"
+        status, output = ask(*search, "--keep-going")
+        ending = [
+            "failing seeds, by checker:",
+            "clears: 4 6 8 10",
+            "sessions: 5 7 9",
+            "to shrink one of them: kvs simulate --runs 1 --seed SEED --small",
+        ]
+        self.assertEqual((status, output.splitlines()[-4:]), (1, ending))
+
     def test_faults_can_be_listed_and_left_out(self) -> None:
         """Every fault has a name and a sentence."""
         status, output = ask("--faults")

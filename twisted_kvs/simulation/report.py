@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Sequence
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from operator import itemgetter
 
@@ -163,7 +163,19 @@ def violation(
     ]
 
 
-def command(options: RunOptions, seed: int) -> str:
+def failing_seeds(broken: Iterable[FailedHistory], options: RunOptions) -> list[str]:
+    """Return the seeds of all failed histories, in one line for each checker."""
+    seeds = defaultdict[str, list[str]](list)
+    for one in sorted(broken, key=lambda one: (one.checker, one.plan.seed)):
+        seeds[one.checker].append(str(one.plan.seed))
+    return [
+        "failing seeds, by checker:",
+        *(f"{checker}: {' '.join(found)}" for checker, found in seeds.items()),
+        f"to shrink one of them: {command(options, 'SEED')}",
+    ]
+
+
+def command(options: RunOptions, seed: int | str) -> str:
     """Return the command line that repeats the history of this seed."""
     words = [f"kvs simulate --runs 1 --seed {seed}"]
     words += [f"--{name}" for name in options.modes]

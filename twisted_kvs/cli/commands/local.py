@@ -179,7 +179,10 @@ _fault_choice = click.Choice(tuple(FAULTS))
     "Every history has few nodes, one feature, and faults at its commits and messages.",
 )
 @flag("--large", "No history is small.")
-@flag("--keep-going", "Go on after a history has broken a promise, and name its seed.")
+@flag(
+    "--keep-going",
+    "Go on after a violation, and end with all failing seeds.",
+)
 @click.option(
     "--min-judged",
     type=click.IntRange(0, 100),
@@ -216,6 +219,7 @@ def simulate(
             raise click.BadParameter("nan is no number", param_hint=name)
     from twisted_kvs.simulation.modes import MODES
     from twisted_kvs.simulation.report import (
+        failing_seeds,
         fault_lines,
         summary,
         too_lenient,
@@ -257,6 +261,8 @@ def simulate(
         )
         shorter, trace = explain(broken, ShrinkBudget(60 * shrink_minutes, _tell))
         click.echo("\n" + "\n".join(violation(shorter, trace, order)))
+        if order.keeps_going:
+            click.echo("\n" + "\n".join(failing_seeds(result.broken, order)))
         if trace_file is not None:
             _write(trace_file, "\n".join(trace) + "\n")
         sys.exit(1)
