@@ -195,8 +195,7 @@ class HouseRuleTests(SynchronousTestCase):
             for name in set(re.findall(r"^class (\w+)", path.read_text(), re.MULTILINE))
         )
         shared = [name for name, count in names.items() if count > 1]
-        # ``KVSClient.get`` returns a subclass with the name of its base.
-        self.assertEqual(shared, [("client", "Found")])
+        self.assertEqual(shared, [])
 
     def test_terms_are_in_the_glossary(self) -> None:
         """Each term that a docstring or the internals put in italics has an entry."""

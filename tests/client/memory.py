@@ -16,8 +16,12 @@ from twisted.internet.address import IPv4Address
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.endpoints import TCP4ClientEndpoint
 from twisted.internet.error import TimeoutError as ConnectTimeoutError
+from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
+from twisted.web.client import URI, Agent, HTTPConnectionPool
+from twisted.web.iweb import IAgentEndpointFactory
+from zope.interface import implementer
 
 from tests.memory_network import MemoryConnector, MemoryNetwork
 from tests.web.fakes import FakeOperations, gate_of, match_of
@@ -340,3 +344,16 @@ class TwistedInMemory(InMemory):
         if isinstance(ended[0], Failure):
             ended[0].raiseException()
         return ended[0]
+
+
+@implementer(IAgentEndpointFactory)
+class AgentInMemory(TwistedInMemory):
+    """For Twisted, with an agent that has persistent connections."""
+
+    def connect(self, nodes: str | Sequence[str], **options: Any) -> Any:
+        pool = HTTPConnectionPool(self.world)
+        agent = Agent.usingEndpointFactory(self.world, self, pool)
+        return super().connect(nodes, agent=agent, **options)
+
+    def endpointForURI(self, uri: URI) -> IStreamClientEndpoint:
+        return TCP4ClientEndpoint(self.world, uri.host.decode(), uri.port)

@@ -9,7 +9,7 @@ from typing import Any
 from tests.groups.machines import PORT, ListeningNetwork, MachinesCase, key_in
 from tests.startup import configured
 from tests.web.fakes import gate_of
-from twisted_kvs.client import BadRequest, KVSClient, Unanswered
+from twisted_kvs.client import BadRequest, Unanswered
 from twisted_kvs.client.backup import export, load
 from twisted_kvs.client.connections.group_ports import AVOID_S, PROBE_S, GroupPorts
 from twisted_kvs.client.protocol.session import ANSWER_S, PAYLOAD_HEADER_BYTES_MAX
@@ -19,8 +19,7 @@ from twisted_kvs.core.settings import Settings
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.web.port.http_port import HttpPort
 
-from .memory import AsyncInMemory, InMemory, TwistedInMemory, World
-from .memory_requests import MemoryRequests
+from .memory import AgentInMemory, AsyncInMemory, InMemory, TwistedInMemory, World
 from .scripted_node import ScriptedNode
 from .session_case import response
 
@@ -143,15 +142,11 @@ class TwistedClientTests(ClientTests):
 
     kinds = TwistedInMemory
 
-    def test_with_treq(self) -> None:
-        """
-        After its first answer, ``KVSClient`` uses the own port of the key's group.
-        """
-        self.machine(2)
-        kvs = KVSClient(f"{HOST}:{PORT}", MemoryRequests(self.world), clock=self.world)
-        self.assertEqual(self.ports(lambda: kvs.put(KEY, 1)), [PORT])
-        self.assertEqual(self.ports(lambda: kvs.put(KEY, 2)), [OWN])
-        self.assertEqual(self.wait(kvs.get(KEY)).value, 2)
+
+class AgentTests(TwistedClientTests):
+    """``TwistedClient`` with a program's own agent."""
+
+    kinds = AgentInMemory
 
 
 class FailureTests(GroupsCase):

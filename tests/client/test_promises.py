@@ -16,7 +16,14 @@ from twisted_kvs.client import (
     Unanswered,
 )
 
-from .memory import AsyncInMemory, InMemory, MemoryLoop, TwistedInMemory, World
+from .memory import (
+    AgentInMemory,
+    AsyncInMemory,
+    InMemory,
+    MemoryLoop,
+    TwistedInMemory,
+    World,
+)
 
 
 class _InMemory(promises.Promises):
@@ -164,6 +171,12 @@ class TwistedClientTests(_InMemory):
     """``TwistedClient``."""
 
     kinds = TwistedInMemory
+
+
+class AgentTests(_InMemory):
+    """``TwistedClient`` with a program's own agent."""
+
+    kinds = AgentInMemory
 
 
 del _InMemory

@@ -16,7 +16,7 @@ from twisted_kvs.client.results import Changes
 from twisted_kvs.core.errors import BadCheckpoint, NotServing, Unauthorized
 
 from .feed_nodes import BEAT_S, Feeds
-from .memory import PORT, AsyncInMemory, InMemory, TwistedInMemory, World
+from .memory import PORT, AgentInMemory, AsyncInMemory, InMemory, TwistedInMemory, World
 
 NAMES = [f"10.0.0.{n}:{PORT}" for n in (21, 22)]
 
@@ -243,6 +243,12 @@ class TwistedClientTests(_WatchCase):
     """``TwistedClient``."""
 
     kinds = TwistedInMemory
+
+
+class AgentTests(_WatchCase):
+    """``TwistedClient`` with a program's own agent."""
+
+    kinds = AgentInMemory
 
 
 del _WatchCase

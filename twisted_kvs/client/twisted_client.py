@@ -31,7 +31,10 @@ from twisted.internet.interfaces import (
 from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
+from twisted.web.iweb import IAgent
 from zope.interface import implementer
+
+from twisted_kvs.core.errors import BadRequest
 
 from .arguments import Duration, Text
 from .asynchronous.awaiting import AsyncWatchStream, PendingResponse, raise_timeout, run
@@ -80,6 +83,7 @@ class TwistedClient(
         nodes: str | Sequence[str] | None = None,
         *,
         reactor: Any,
+        agent: IAgent | None = None,
         token: str | None = None,
         ca: str | None = None,
         payload: str = "",
@@ -92,8 +96,13 @@ class TwistedClient(
         Connect at the first call.  The other parameters are those of ``Client``.
 
         :param reactor: connects, resolves names and keeps time.
+        :param agent: sends the requests instead, for example through a proxy.  It also
+            resolves names and checks certificates.
+        :raises BadRequest: if ``agent`` and ``ca`` are both given.
         """
-        self._reactor = reactor
+        if agent is not None and ca:
+            raise BadRequest("got agent and ca; give the CA to the agent")
+        self._reactor, self._agent = reactor, agent
         self._now = reactor.seconds
         super().__init__(
             nodes,
@@ -127,6 +136,8 @@ class TwistedClient(
         if isinstance(action, Send):
             return await self._exchange(action)
         if isinstance(action, Resolve):
+            if self._agent is not None:
+                return [action.host]
             names = _Addresses()
             resolver: IHostnameResolver = self._reactor.nameResolver
             resolver.resolveHostName(names, action.host, action.port)
@@ -148,6 +159,10 @@ class TwistedClient(
         self, node: NodeAddress, limit_s: float, protocol: Callable[[], _C]
     ) -> _C:
         """Connect, with TLS if the URL asks for it; raise ``OSError`` if this fails."""
+        if self._agent is not None:
+            connection = protocol()
+            connection.use_agent(self._agent, node.url)
+            return connection
         pending = ensureDeferred(self._connect_endpoint(node, protocol))
         try:
             # Raise the timeout here: a cancelled endpoint gives no ``CancelledError``.
@@ -187,6 +202,19 @@ class TwistedConnection(Protocol):
         self._reactor = reactor
         self._pending: PendingResponse | None = None
         self._handshake: Deferred[None] | None = None
+
+    def use_agent(self, agent: IAgent, url: str) -> None:
+        """Send one request through an agent, in place of a socket."""
+        # Imported late, since Twisted's HTTP client is slow to load.
+        from .connections.twisted_agent import AgentTransport
+
+        def ended(outcome: NoResponse) -> None:
+            if self._pending is not None:
+                self._pending.end(outcome)
+            self.connectionLost()
+
+        transport = AgentTransport(agent, url, received=self.dataReceived, ended=ended)
+        self.makeConnection(transport)
 
     def wait_for_tls(self) -> Deferred[None]:
         """Wait for TLS; fails with ``OSError`` if the certificate is not valid."""

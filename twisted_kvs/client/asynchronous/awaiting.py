@@ -209,10 +209,10 @@ class PendingResponse:
             return
         try:
             if self._response.feed(piece):
-                self._end(self._response)
+                self.end(self._response)
                 return
         except BadResponse as error:
-            self._end(NoResponse(str(error)))
+            self.end(NoResponse(str(error)))
             return
         if not self._has_bytes:
             self._has_bytes = True
@@ -222,7 +222,7 @@ class PendingResponse:
     def closed(self) -> None:
         """End the request: it fails, unless the response ends with the close."""
         if not self._has_ended:
-            self._end(self._response if self._response.end() else NoResponse(CLOSED))
+            self.end(self._response if self._response.end() else NoResponse(CLOSED))
 
     def cancel(self) -> None:
         """Stop waiting for the response, without calling ``done``."""
@@ -230,7 +230,8 @@ class PendingResponse:
             self._has_ended = True
             self._timer.cancel()
 
-    def _end(self, outcome: Response | NoResponse) -> None:
+    def end(self, outcome: Response | NoResponse) -> None:
+        """Call ``done`` with this outcome."""
         self.cancel()
         self._done(outcome)
 

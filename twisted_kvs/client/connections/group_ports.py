@@ -42,10 +42,8 @@ class GroupPorts:
         :param url: the machine's public port, as the program has named it.
         """
         self._name = url.partition("//")[2].lower()
-        port = self._name.rpartition(":")[2]
-        self._port = int(port) if port.isdecimal() else _PORT_MAX
-        """The public port; the ports of the groups follow it.  If the URL has a path or
-        no port, as ``KVSClient`` allows, this is 65535, which rules out those ports."""
+        self._port = int(self._name.rpartition(":")[2])
+        """The public port; the ports of the groups follow it."""
         self._slot_range = SlotRange()
         self._probed_ports: set[int] = set()
         self._avoided_until = float("-inf")
