@@ -9,7 +9,7 @@ from twisted_kvs.core.status import Status, parse_status
 NODE, DEAD, PEER = "10.0.0.1:80", "10.0.0.2:80", "10.0.0.3:80"
 STATUS: dict[str, Any] = {
     "name": NODE,
-    "release": "0.9.0",
+    "release": "0.10.0",
     "actor": f"{NODE}#00ff",
     "boot_id": "00",
     "role": "replica",
@@ -63,12 +63,11 @@ STATUS: dict[str, Any] = {
         "compacted": 0,
         "seals": 0,
         "blocked_s": {},
-        "held_up_s": {},
         "blocked_since": {},
         "waiting_bytes": 0,
         "missing": {},
     },
-    "protocol": {"version": 11, "speaks": 11, "held_back_by": []},
+    "protocol": {"version": 12, "speaks": 12, "held_back_by": []},
     "commits": 9,
     "disk": {"free_bytes": None, "growth_bytes_per_s": 0.0, "full_in_s": None},
     "disk_full": False,
@@ -86,6 +85,7 @@ STATUS: dict[str, Any] = {
             "hindrance": None,
             "lag_s": None,
             "writes_behind": None,
+            "only_copies": 0,
             "equal": False,
         },
         PEER: {
@@ -100,6 +100,7 @@ STATUS: dict[str, Any] = {
             "hindrance": None,
             "lag_s": 1.25,
             "writes_behind": 7,
+            "only_copies": 0,
             "equal": False,
         },
     },

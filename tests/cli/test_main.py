@@ -324,7 +324,7 @@ class StatusTableTests(SynchronousTestCase):
         """Each member has a line with release, role, standing, last contact and lag."""
         lines = [line.split() for line in status_table(status_with()).splitlines()]
         for wanted in (
-            "0 10.0.0.1:80 0.9.0 replica serving itself - - -",
+            "0 10.0.0.1:80 0.10.0 replica serving itself - - -",
             "1 10.0.0.2:80 - dead - unknown - - -",
             "4 10.0.0.3:80 0.10.0 replica serving 0.3 s ago -61.5 s 1.2 s 7 writes",
         ):

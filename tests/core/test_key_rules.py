@@ -19,23 +19,22 @@ from twisted_kvs.core.keys.rules import (
     LOCAL,
     MAJORITY,
     ORDERED,
-    RULES_PROTOCOL,
     KeyRule,
     KeyRules,
 )
 from twisted_kvs.core.keys.validation import stored_key
 
 PATTERNS = PatternSettings(("*:id",), ("jobs:*", "3/*"), ("lock:*",), ("*",))
-MARK = 1576248580
-"""The checksum of ``PATTERNS`` in release 0.9.0."""
+MARKS = 1576248580, 2873964562, 3012996650
+"""The checksums of ``PATTERNS`` in release 0.10.0."""
 _PARTS = st.sampled_from(["a", "b", ":", "\xe9", "*", "?", "[ab]", "\\*"])
 _NAMES = st.lists(st.sampled_from([b"a", b"b", b":", "\xe9".encode(), b"\0", b"*"]))
 
 
-def rules_of(patterns: PatternSettings, protocol: int = RULES_PROTOCOL) -> KeyRules:
+def rules_of(patterns: PatternSettings) -> KeyRules:
     """Return the table of a node at a site."""
     rules = KeyRules(patterns, site="a", redis_local=False, owner=KeyOwner())
-    rules.follow(protocol, has_peers=True)
+    rules.set_has_peers(True)
     return rules
 
 
@@ -61,9 +60,10 @@ class RuleTests(SynchronousTestCase):
         found = list(map(rules.of, ["a:page", "a:lock", "a:queues:mail", "b:page"]))
         self.assertEqual(found, [LOCAL, ORDERED, ORDERED, ORDERED])
 
-    def test_the_last_release_gets_the_checksum_that_it_computes(self) -> None:
-        rules = rules_of(PATTERNS, RULES_PROTOCOL - 1)
-        self.assertEqual((rules.patterns_mark, rules.rules_mark), (MARK, 0))
+    def test_the_last_release_gets_the_checksums_that_it_computes(self) -> None:
+        rules = rules_of(PATTERNS)
+        marks = rules.patterns_mark, rules.rules_mark, rules.majority_mark
+        self.assertEqual(marks, MARKS)
         self.assertEqual(rules_of(PatternSettings(local_keys=["*"])).patterns_mark, 0)
 
     def test_clients_cannot_fill_the_table(self) -> None:

@@ -12,7 +12,6 @@ class FixedRoute:
     """A ``Router`` that ignores each route."""
 
     addresses: Addresses | None = None
-    """Without them, head office takes the shop for one of 0.9.0."""
     obstacle = ca_id = ""
 
     async def load(self) -> None:

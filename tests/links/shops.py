@@ -61,7 +61,7 @@ def status_report(
     rules = [RuleStatus(rule, "live") for rule in RULES.rules()]
     if held:
         rules[1] = RuleStatus(Rule("push", "sale:"), "held", reason, hold=HOLD)
-    return Report(RELEASE, every_s, 0, rules, at=1.0, can_check=True)
+    return Report(RELEASE, every_s, 0, rules, at=1.0, can_check=True, ca_id="")
 
 
 def report(office: Machine, name: str = RULES.name, **state: Any) -> Any:

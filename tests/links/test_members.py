@@ -116,11 +116,6 @@ class LearningTests(RouteCase, ImportCase):
         self.announce(FIRST, SECOND)
         self.assert_follows_after_a_restore()
 
-    def test_rolling_update(self) -> None:
-        """A shop gets no id that a member of the last release would not know."""
-        self.begin_with(FIRST, older="office")
-        self.assertEqual(self.dialled(), {OLD, FIRST})
-
     def test_correct_change_is_never_refused(self) -> None:
         self.begin_with()
         self.chain.set(office=[*map(self.url, (NEW, FIRST, SECOND))])
@@ -196,7 +191,7 @@ class RemovalTests(CommandsCase):
         headers: dict[str, str] | None = None,
         **fields: Any,
     ) -> Any:
-        """Let a shop report, by default as with 0.9.0; return its setup, if any."""
+        """Let a shop report, by default without addresses; return its setup, if any."""
         body = gzip_messages.encode(replace(new_report(), **fields))
         token = token_of(replace(RULES, name=name))
         fields = {"Authorization": f"Bearer {token}", "Content-Length": len(body)}

@@ -6,10 +6,8 @@ import ssl
 from datetime import timedelta
 
 import trustme
-from msgspec.structs import replace
 
 from twisted_kvs.core.messages.link_changes import LinkRemoval
-from twisted_kvs.links.shop.link import Link
 from twisted_kvs.peers.sockets.certificates import (
     client_context,
     shake_hands,
@@ -94,33 +92,3 @@ class ReviewTests(ReviewCase):
         self.now += timedelta(days=30)
         self.assert_shops_get_the_new_one()
         self.assertIn("may cut off shop7", self.logged[-1])
-
-
-class LastReleaseTests(ReviewCase):
-    """The shop does not report its CA, as with 0.9.0."""
-
-    def setUp(self) -> None:
-        report_for = Link._report_for
-        self.patch(
-            Link, "_report_for", lambda *given: replace(report_for(*given), ca_id=None)
-        )
-        super().setUp()
-
-    def test_its_setup_says_which_ca_it_has(self) -> None:
-        self.chain.cut_line()
-        self.chain.set(ca=text_of(self.old, self.new))
-        self.write_files(self.new, self.new)
-        self.assert_kept("has not confirmed its CA")
-        self.assert_shops_get_the_new_one()
-
-    def test_it_needs_the_root_of_an_issuing_ca(self) -> None:
-        issuing = self.new.create_child_ca()
-        [answer] = self.chain.set(ca=text_of(self.old, issuing)).links
-        self.assertIn("needs the root CA", answer.warnings[0])
-        self.advance(20)
-        self.write_files(issuing, issuing)
-        self.assert_kept("runs 0.9.0, which needs the root CA")
-        [answer] = self.chain.set(ca=text_of(self.old, issuing, self.new)).links
-        self.assertEqual(answer.warnings, [])
-        self.advance(20)
-        self.assert_shops_get_the_new_one()

@@ -68,20 +68,10 @@ class OutdatedEndTests(StatusCase):
 
     def test_head_office_refuses_an_outdated_shop(self) -> None:
         self.start()
-        outdated = self.report_with(at=0, can_check=False)
+        outdated = self.report_with(ca_id=None)
         [reason] = {one.reason for one in self.chain.reach("cut", limit_s=60).rules}
         self.assertRegex(reason, "^update all nodes of the shop: one is too old")
         shown = self.link(self.office)
         self.assertEqual((shown.setup, shown.setup_reason), ("refused", reason))
         self.assertEqual({(x.state, x.reason) for x in shown.rules}, {("cut", reason)})
         self.assert_order_waits_for(outdated.restore)
-
-    def test_a_shop_that_has_last_heard_an_outdated_head_office_is_answered(
-        self,
-    ) -> None:
-        """Only an answer tells such a shop that head office has been updated."""
-        self.start()
-        self.report_with(can_check=False)
-        self.advance(60)
-        self.assertEqual(self.link(self.shop).state, "live")
-        self.assertIn("update all nodes", self.link(self.office).setup_reason)

@@ -6,8 +6,6 @@ from collections.abc import Callable
 from itertools import count
 from typing import Any
 
-from msgspec.structs import replace
-
 from tests.links.chain import Cluster
 from tests.links.mirror_cases import COUNT, CheckCase, fill_hash
 from tests.selection import slow
@@ -18,7 +16,6 @@ from twisted_kvs.core.settings import Settings
 from twisted_kvs.links.calls.base import Call
 from twisted_kvs.links.calls.mirrors import Publish, ReadItems, ReadPart, Update
 from twisted_kvs.links.ends import digests, repairs
-from twisted_kvs.links.ends.mirrors import MirrorEnd
 from twisted_kvs.links.shop.mirrors import large_values
 
 MIRRORS = LinkRules("shop7", pull=("price:",), push=("sale:",))
@@ -316,42 +313,6 @@ class SeveralMembersTests(StateCase):
         self.chain.loses = take_turns
         self.write("RPUSH", self.key, *range(2500))
         self.keep_writing(lambda n: self.write("LPUSH", self.key, f"n{n}"))
-
-
-@slow
-class LastReleaseTests(StateCase):
-    """Head office answers as the last release does."""
-
-    def begin_old(self) -> None:
-        self.begin_with_hash()
-        [line] = self.chain.lines.values()
-        ask = line.ask
-
-        def old(call: Any) -> Any:
-            new = {"past": "", "snapshot": "", "patches": [], "is_atomic": False}
-            fields = {n: v for n, v in new.items() if hasattr(call, n)}
-            return ask(replace(call, **fields))
-
-        self.patch(line, "ask", old)
-        self.patch(MirrorEnd, "has_whole_steps", False)
-
-    def test_a_busy_hash(self) -> None:
-        self.begin_old()
-        self.fetch_slowly()
-        self.rename_similar()
-        self.keep_writing(lambda n: self.write("HSET", self.key, *pairs(SPREAD[:4], n)))
-
-    def test_a_busy_list_waits_with_a_reason(self) -> None:
-        self.begin_old()
-        self.chain.delay_s = 0.1
-        self.write("RPUSH", "price:list", *range(2500))
-        for n in range(30):
-            self.write("LPUSH", "price:list", n)
-            self.advance(0.15)
-        self.assertEqual(self.shop("EXISTS", "price:list"), 0)
-        [pull, _] = self.chain.reach("behind", limit_s=1).rules
-        self.assertRegex(pull.reason, "^price:list keeps its old value.*update its")
-        self.watch_until_equal(every_s=0.5)
 
 
 @slow

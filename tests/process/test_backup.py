@@ -15,7 +15,7 @@ from functools import partial
 from subprocess import PIPE, Popen
 from threading import Event, Thread
 
-from twisted_kvs.client import Client, KVSError, Value, backup
+from twisted_kvs.client import Client, Value, backup
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.auth.client_tokens import encode_token
 
@@ -262,7 +262,7 @@ class UpdateTests(ReleasedCase):
     """Backups while a member runs the last release."""
 
     def test_siblings_are_kept(self) -> None:
-        """An updated node exports the concurrent versions; an old node is refused."""
+        """The nodes of both releases export the concurrent versions."""
         names = free_names(2)
         new, old = (self.node(name, K="2", VIEW=",".join(names)) for name in names)
         said: list[str] = []
@@ -278,22 +278,20 @@ class UpdateTests(ReleasedCase):
             wait_until("it has the key", lambda: shown() == ["blue", "red", None])
             wait_serving(new.name)
             wait_serving(old.name)
-            with self.assertRaisesRegex(KVSError, "runs 0.9.0.*ask an updated node"):
-                next(backup.export(older))
-            with Client([old.name, new.name]) as both:
-                saved = b"".join(backup.export(both, warn=said.append))
-            self.assertIn(HIDDEN, saved)
+            for client in older, updated:
+                saved = b"".join(backup.export(client, warn=said.append))
+                self.assertIn(HIDDEN, saved)
             self.assertEqual(backup.load(updated, [saved], warn=said.append).written, 1)
             self.assertEqual(said, [])
 
     def test_proxy_of_old_replicas(self) -> None:
-        """An updated proxy refuses an export, and names the replica to update."""
+        """An updated proxy gets a backup from a replica of the last release."""
         names = free_names(2)
         old, new = (self.node(name, K="1", VIEW=",".join(names)) for name in names)
         self.start_released(old)
         self.start_current(new)
         wait_serving(old.name)
         wait_until("the proxy is ready", partial(is_ready, new.name), START_S)
-        refusal = f"{old.name} runs 0.9.0; update a replica"
-        with Client(new.name) as kvs, self.assertRaisesRegex(KVSError, refusal):
-            next(backup.export(kvs))
+        with Client(new.name) as kvs:
+            backup.load(kvs, [SIBLINGS])
+            self.assertIn(HIDDEN, b"".join(backup.export(kvs)))

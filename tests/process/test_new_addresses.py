@@ -78,7 +78,7 @@ class NewAddressTests(ReleasedCase):
         self.assertEqual((read.status, read.stale), (200, False))
 
     def test_two_updates(self) -> None:
-        """No read misses its write.  Only nodes of the last release log warnings."""
+        """No read misses its write.  The second update logs no warning."""
         self.start_released(*self.nodes)
         for node in self.nodes:
             self.wait_ready(node)

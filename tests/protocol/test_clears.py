@@ -311,19 +311,6 @@ class LongStepTests(ClearCase):
         self.assertIn(line.answer(limit_s=5), ([b"1", None, b"2"], [None] * 3))
 
 
-class LastReleaseTests(ClearCase):
-    """A member of the last release knows no clears."""
-
-    older = True
-
-    def test_flush_writes_no_clear(self) -> None:
-        self.injector.update(0)
-        self.cluster.advance(3)
-        self.run_at(0, "MSET a 1 b 2", "FLUSHDB")
-        self.assertFalse(self.has_clears())
-        self.assert_everywhere("MGET a b", [None, None])
-
-
 class FeedTests(ClearCase):
     """The feed does not list flushed keys; their readers begin anew."""
 

@@ -22,7 +22,6 @@ from tests.resp.order_case import FailoverCase
 from tests.resp.sites_case import LOCAL_S, SitesCase
 from tests.selection import slow
 from twisted_kvs.core.errors import SlowDisk
-from twisted_kvs.core.formats.protocol import PROTOCOL_MIN
 from twisted_kvs.core.messages.options import RequestOptions
 from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.requests.freshness.finished_writes import FinishedWrites
@@ -156,15 +155,6 @@ class LaterDeleteTests(BothPortsCase):
             self.fill(0, "k")
             self.assertEqual(self.ask(at, DELETE, Write("k"), id="7").status, 404)
             self.assertEqual(self.value(0, "k"), "old")
-
-    def test_a_proxy_of_the_last_release_gets_a_read(self) -> None:
-        """It would answer 200 for any write that was executed."""
-        for at in range(3):
-            self.patch(
-                self.node(at).members.peer(self.names[3]), "speaks", PROTOCOL_MIN
-            )
-        missed = self.ask(3, DELETE, Write("k"))
-        self.assertEqual((missed.status, header(missed, "KVS-Dot")), (404, None))
 
 
 @slow

@@ -37,6 +37,4 @@ class HeaderTests(ClusterCase):
             stdout=subprocess.PIPE,
             check=True,
         )
-        # A node does without the uptime and the rules of a peer that sends none.
-        known = msgspec.structs.replace(hindered, uptime_ms=0, rules_mark=0)
-        self.assertEqual(msgspec.msgpack.decode(ran.stdout, type=Header), known)
+        self.assertEqual(msgspec.msgpack.decode(ran.stdout, type=Header), hindered)

@@ -78,16 +78,6 @@ class BullTests(JobCase):
             [version] = self.node(0).replica.antichains.durable(key)
             self.assertEqual(version.origin, self.names[0], key)
 
-    def test_a_rolling_update(self) -> None:
-        """The rules begin when no member of the last release can be the primary."""
-        self.spread("aaa", older=True, local_keys=())
-        for index in range(3):
-            self.assertEqual(add_job(self.connect(0), "bull:mail"), index + 1)
-            self.simulation.injector.update(index)
-            self.cluster.advance(5)
-        first, second = (add_job(self.connect(0), "bull:mail") for _ in "ab")
-        self.assertEqual(second - first, 1000)
-
 
 class DocketTests(JobCase):
     """Only the side with most members runs its tasks."""

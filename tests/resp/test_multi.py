@@ -7,9 +7,7 @@ from typing import Any
 
 from tests.memory_limits import patch_limits
 from tests.selection import slow
-from twisted_kvs.cluster.protocol import CommonProtocol
-from twisted_kvs.commands import meter, steps
-from twisted_kvs.core.formats.protocol import PROTOCOL_MIN
+from twisted_kvs.commands import meter
 from twisted_kvs.core.keys.globs import PATTERN_BYTES_MAX
 from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.simulation.world.redis_client import (
@@ -246,17 +244,3 @@ class ListingTests(OneNodeCase):
         replies: Any = self.line.received()[0]
         self.assertEqual(replies[-2] - replies[0], 400)
         self.assertEqual(replies[-1][1], [b"a"])
-
-
-class LastReleaseTests(RedisCase):
-    """A member runs the last release."""
-
-    def test_listing_beside_an_older_member(self) -> None:
-        """Its primary may not know these commands, so they divide the transaction."""
-        self.start(3)
-        self.cluster.advance(2)
-        self.patch(CommonProtocol, "version", PROTOCOL_MIN)
-        self.patch(steps, "STEP_LISTINGS", {})
-        line = self.connect(1)
-        line.ask("MULTI"), line.ask("SET", "a", 1), line.ask("DBSIZE")
-        self.assertEqual(line.ask("EXEC"), ["OK", 1])

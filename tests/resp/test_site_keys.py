@@ -283,17 +283,15 @@ class DefaultTests(SitesCase):
         self.assertNotIn("another site", near)
 
     def test_a_rolling_update(self) -> None:
-        """Each site keeps its one order until all members can order all keys."""
+        """Nodes of both releases have the same rules, and say so."""
         self.spread("abb", 80, older=True, local_keys=())
-        for index, holders in (2, 2), (0, 2), (1, 1):
+        for index in 2, 0, 1:
             self.simulation.injector.update(index)
             self.cluster.advance(25)
             self.lines = [self.connect(at) for at in range(3)]
             self.lines[0].ask("DEL", "lock")
             self.cluster.advance(1)
-            self.assertEqual(self.holders(), holders)
-            far = self.run_all(PLAIN, 0.3, self.lines[1:])[0]
-            self.assertEqual(far < LOCAL_S, holders == 2)
+            self.assertEqual(self.holders(), 1)
             for node in self.nodes():
                 self.assertEqual(node.reports.status().key_patterns.other_patterns, [])
 

@@ -131,7 +131,7 @@ class Process:
             lost_writes=lost_writes,
             primary_order=primary_order,
             protocol=protocol,
-            listeners=EventListeners(members, protocol, self.replica.event_records),
+            listeners=EventListeners(members, self.replica.event_records),
             transport=self,
         )
         self.sender = DeltaSender(

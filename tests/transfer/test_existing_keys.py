@@ -15,8 +15,6 @@ from tests.selection import slow
 from twisted_kvs.cli.commands import restore as command
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.auth.client_tokens import encode_token
-from twisted_kvs.core.errors import NotFound
-from twisted_kvs.requests.export.exports import Exports
 from twisted_kvs.transfer.backups.files import increment_header
 from twisted_kvs.transfer.loads import resumed_loads
 
@@ -247,23 +245,6 @@ class ExistingKeysTests(CommandsCase):
         second.stop()
         path = self.file("backup", saved(0, [put("a", 1)]))
         self.assertIn("--keep", self.kvs(first, "import", path, status=3).stderr)
-
-    def test_nodes_without_exports(self) -> None:
-        """Nodes of 0.9.0 lack that path, and get a backup after a rollback."""
-
-        async def unknown(*_: object) -> None:
-            raise NotFound("no such path")
-
-        self.patch(Exports, "open", unknown)
-        items = JOBS | {"value": ["a"] * 40}
-        path = self.file("backup", saved(0, [items, items | {"offset": 40}]))
-        at = self.filled([items])
-        said = self.kvs(at, "import", "--keep", path, status=5).stderr
-        self.assertIn("only the beginning", said)
-        self.kvs(at, "import", path)
-        self.kvs(at, "import", "--keep", path)
-        self.assertEqual(self.kvs(at, "run", "RPUSH", "jobs", "new").stdout, "81\n")
-        self.assertIn("--overwrite", self.kvs(at, "import", path, status=2).stderr)
 
     def test_endless_pipe(self) -> None:
         """Changes after the first keys are written, also under a prefix."""

@@ -79,7 +79,7 @@ class Patch(NamedTuple):
     expires: int
 
     def pack(self) -> bytes:
-        # The last release needs the last field: whether the patch may add data.
+        # The last field has no meaning, but protocol version 12 requires it.
         return encode((self.kind.value, *self[1:], True))
 
     @classmethod

@@ -25,12 +25,6 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.pem import Bundle, read_bundle
 
-PLAIN = b"-----BEGIN CERTIFICATE-----"
-NEEDS_ROOT = (
-    "runs 0.9.0, which needs the root CA as a plain certificate; update it, or add "
-    "that to --office-ca"
-)
-
 
 @lru_cache(maxsize=8)
 def bundle_of(ca: str) -> Bundle:
@@ -77,16 +71,6 @@ def doubts(ca: str) -> Iterator[str]:
                     f"{_name(one)} is no CA, so shops accept only this very "
                     "certificate, and none that it has signed"
                 )
-
-
-def needs_new_release(ca: str) -> bool:
-    """Whether a shop of 0.9.0 ignores a part: it knows only plain blocks, and roots."""
-    bundle = bundle_of(ca)
-    certificates = [*_parsed(bundle)]
-    return not (
-        all(one.startswith(PLAIN) for one in bundle.certificates)
-        and all(any(has_signed(c, one) for c in certificates) for one in certificates)
-    )
 
 
 def has_signed(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:

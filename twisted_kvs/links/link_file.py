@@ -83,7 +83,7 @@ def check_route(route: Route) -> None:
 def _check_has_certificate(ca: str) -> None:
     """
     Raise unless a CA is empty, or of some use.  ``kvs link`` refuses a CA with any
-    fault, but that of 0.9.0 has not, and its shops must go on.
+    fault, but the files of 0.9.0 may have one.
     """
     if ca and not bundle_of(ca).certificates:
         raise BadConfiguration("got a CA without a valid certificate, expected PEM")

@@ -50,13 +50,12 @@ class Freezes:
         return int((self._now() - self._began_at) * 1000) + 1
 
     def heard(self, peer: Name, uptime_ms: int, asked_at: float) -> None:
-        """Learn from an answer; a node of the last release sends the uptime 0."""
+        """Learn from the uptime in a peer's answer."""
         late_after_ms = self.late_after_ms(peer)
         if 0 < late_after_ms < uptime_ms:
             self.total_s += (uptime_ms - late_after_ms) / 1000 + FREEZE_S
             self.noticed_at = self._now()
-        if uptime_ms:
-            self._uptimes[peer] = uptime_ms / 1000, asked_at + self.total_s
+        self._uptimes[peer] = uptime_ms / 1000, asked_at + self.total_s
 
     def forget(self, peer: Name) -> None:
         """Drop what is known of a peer that has another process now."""

@@ -38,8 +38,7 @@ def with_flushes(
     :param allowed: the kinds of faults that it may have.
     """
     rng = Random(f"flushes {plan.seed}")
-    # Beside the last release a flush writes no clear, and is not atomic.
-    if rng.random() >= share or plan.older:
+    if rng.random() >= share:
         return plan
     forms = [one for one in FLUSH_FORMS if set(one.needs).issubset(allowed)]
     history = list(plan.history)

@@ -18,7 +18,7 @@ from typing import Any
 
 from twisted_kvs.client import Client, NoNodeReached
 from twisted_kvs.core.errors import BadConfiguration, KVSError
-from twisted_kvs.links.authorities import NEEDS_ROOT
+from twisted_kvs.links.fleet.shops import OUTDATED
 from twisted_kvs.pem import read_bundle, read_pem
 from twisted_kvs.service.configuration.env_file import read_env_file
 from twisted_kvs.service.configuration.env_values import unquoted
@@ -63,18 +63,18 @@ def check_shops(
 def _lacking(client: Client, ca: Path) -> list[str]:
     """Return the shops that have not confirmed the CAs in a file."""
     links: Any = client.ask("GET", "/kvs/links")["links"]
-    setups = {one["name"]: one["setup"] for one in links if one["end"] == "office"}
-    if not setups:
+    shops = {one["name"]: one for one in links if one["end"] == "office"}
+    if not shops:
         return []
     text = b"".join(read_bundle(read_pem(str(ca))).certificates).decode()
-    change: Any = {"links": [*setups], "ca": text, "dry_run": True}
+    change: Any = {"links": [*shops], "ca": text, "dry_run": True}
     answers: Any = client.ask("POST", "/kvs/links/set", change)["links"]
     return [
         one["name"]
         for one in answers
         if one["changes"]
-        or setups[one["name"]] in ("pending", "differs")
-        or any(NEEDS_ROOT in warning for warning in one["warnings"])
+        or shops[one["name"]]["setup"] in ("pending", "differs")
+        or shops[one["name"]].get("setup_reason") == OUTDATED
     ]
 
 

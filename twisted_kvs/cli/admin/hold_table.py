@@ -14,7 +14,6 @@ _OPEN = (
     "the keys keep changing, so the next choice also includes what their owner changes "
     "from now on"
 )
-_NO_PROMISE = "an end runs an older release, so a choice may do more than was counted"
 
 
 def holds_of(link: Fields) -> list[Fields]:
@@ -87,8 +86,6 @@ def _lines(
             yield from (f"    {line}" for line in describe(link, rule))
             if hold.get("is_open"):
                 yield f"    {_OPEN}"
-            if rule_of(rule).is_mirror and not hold.get("is_promise"):
-                yield f"    {_NO_PROMISE}"
 
 
 def _effects(link: Fields, status: Fields) -> dict[str, str]:

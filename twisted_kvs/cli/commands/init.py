@@ -147,7 +147,6 @@ def _patterns(_: object, __: object, texts: Sequence[str]) -> tuple[str, ...]:
     "Takes no NODE.",
 )
 @flag("--force", "Make certificates of a new CA even if that may cut off a shop.")
-@click.option("--for", multiple=True, hidden=True, expose_value=False)  # Not needed.
 def init(
     nodes: Sequence[str],
     directory: str,

@@ -103,8 +103,7 @@ def _wait(
 
 
 def _can_answer(link: Fields) -> bool:
-    is_running = link["state"] != "cut" and not link.get("is_paused")
-    return is_running and any(hold.get("is_promise") for hold in holds_of(link))
+    return link["state"] != "cut" and not link.get("is_paused")
 
 
 def _counted_now(
@@ -123,7 +122,7 @@ def _counted_now(
 
 def _note_preview(client: Client, links: list[Fields], held: list[Fields]) -> None:
     """Store in the cluster the ids of the holds that this preview shows."""
-    if any(hold.get("is_promise") for link in held for hold in holds_of(link)):
+    if held:
         ids: dict[str, list[str]] = {link["name"]: [] for link in links}
         ids |= {link["name"]: [hold["id"] for hold in holds_of(link)] for link in held}
         client.ask("POST", "/kvs/links/preview", {"holds": ids})

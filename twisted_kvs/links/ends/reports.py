@@ -221,12 +221,12 @@ class LinkReports:
         return reports
 
     async def survey(
-        self, shops: Collection[Shop], streaming: Container[str] | None
+        self, shops: Collection[Shop], streaming: Container[str]
     ) -> list[LinkStatus]:
         """
         Return this cluster's own link, if it is a shop, and these shops' links.
 
-        :param streaming: the shops that have a stream open; None if that is unknown.
+        :param streaming: the shops that have a stream open.
         """
         links, settings = dict[str, LinkRules](), self.store.node.settings
         if (
@@ -249,7 +249,7 @@ class LinkReports:
             if stored and pause.restores:
                 stored = with_pause(stored, shop, pause)
             check = _check_id(shop, requests, stored.report) if stored else ""
-            lacks_stream = streaming is not None and shop not in streaming
+            lacks_stream = shop not in streaming
             status = shown(
                 rules, stored, check=check, now=now, lacks_stream=lacks_stream
             )

@@ -128,7 +128,7 @@ def observed(
     shop: Shop, report: Report, dialled: str, last: Addresses | None, members: Members
 ) -> Addresses:
     """
-    Return what is known of a shop whose report has no addresses, as with 0.9.0.
+    Return what is known of a shop whose report has no room for its addresses.
 
     :param dialled: the URL at which the report has arrived.
     :param last: what was known before.

@@ -29,7 +29,7 @@ from typing import NamedTuple
 
 from twisted.logger import Logger
 
-from twisted_kvs.links.authorities import NEEDS_ROOT, PLAIN, bundle_of
+from twisted_kvs.links.authorities import bundle_of
 from twisted_kvs.links.calls.reports import Report
 from twisted_kvs.links.ends.reports import LinkReports
 from twisted_kvs.links.ends.store import record_key
@@ -53,7 +53,6 @@ class _KnownCa(NamedTuple):
 
     ca_id: str
     """Names the CA that the shop has stored; empty if that is not known."""
-    is_old_release: bool = False
     has_no_other: bool = False
     """Whether the shop has given up all former CAs."""
 
@@ -112,7 +111,7 @@ class CertificateReview:
         """Return the shops that the new certificate could cut off, with the reasons."""
         reports, reasons = await self._reports.last_reports(), dict[_KnownCa, str]()
         trusts = {
-            one.name: _trust_of(one, reports.get(one.name))
+            one.name: _trust_of(reports.get(one.name))
             for one in shops
             if _may_use_tls(reports.get(one.name))
         }
@@ -130,38 +129,28 @@ def _may_use_tls(report: Report | None) -> bool:
     return not urls or any(url.startswith("https:") for url in urls)
 
 
-def _trust_of(shop: Shop, report: Report | None) -> _KnownCa:
-    if report is None:
+def _trust_of(report: Report | None) -> _KnownCa:
+    if report is None or report.ca_id is None:
         return _KnownCa("")
-    if report.ca_id is not None:
-        return _KnownCa(report.ca_id, has_no_other=not report.obstacle)
-    if report.setup_id != shop.setup_id:
-        return _KnownCa("")
-    return _KnownCa(shop.ca_id, is_old_release=True, has_no_other=not report.obstacle)
+    return _KnownCa(report.ca_id, has_no_other=not report.obstacle)
 
 
 def _why_stranded(trust: _KnownCa, ca: str, replacement: Replacement) -> str:
     """:param ca: the certificates that the shop has stored; empty if not known."""
     if ca:
-        bundle, is_old = bundle_of(ca), trust.is_old_release
-        if _accepts(bundle, replacement.new, is_old_release=is_old):
+        if _accepts(bundle_of(ca), replacement.new):
             return ""
-        if _accepts(bundle, replacement.old, is_old_release=is_old):
-            return NEEDS_ROOT if _accepts(bundle, replacement.new) else _LACKS
+        if _accepts(bundle_of(ca), replacement.old):
+            return _LACKS
         if trust.has_no_other:
             return ""  # It dials a proxy that has a certificate of its own.
     # Whatever has accepted the old certificate accepts another one of the same CA.
     return "" if _accepts(replacement.old_issuer, replacement.new) else _UNCONFIRMED
 
 
-def _accepts(
-    bundle: Bundle, server: ssl.SSLContext, *, is_old_release: bool = False
-) -> bool:
-    if is_old_release:
-        plain = [c for c in bundle.certificates if c.startswith(PLAIN)]
-        bundle = Bundle(tuple(plain), "")
+def _accepts(bundle: Bundle, server: ssl.SSLContext) -> bool:
     try:
-        shake_hands(server, client_context(bundle, partial_chain=not is_old_release))
+        shake_hands(server, client_context(bundle))
     except ssl.SSLError:
         return False
     return True

@@ -21,7 +21,7 @@ from twisted_kvs.core.messages.link_changes import (
     LinkRemoval,
 )
 from twisted_kvs.core.messages.requests import Write
-from twisted_kvs.links.authorities import NEEDS_ROOT, check_ca, needs_new_release
+from twisted_kvs.links.authorities import check_ca
 from twisted_kvs.links.calls.reports import Route
 from twisted_kvs.links.ends.reports import LinkReports
 from twisted_kvs.links.ends.store import record_key
@@ -65,15 +65,13 @@ class FleetCommands:
         changes.check_drops(shops, change, records.common)
         edits = changes.edits_of(change, await registry.members(), runtime.wall_us())
         common = records.common.after(edits * change.all, now_us=runtime.wall_us())
-        updated, answers, is_too_new = [], [], needs_new_release(change.ca)
+        updated, answers = [], []
         for old in shops:
             await runtime.turn.wait_for_time()
             report = reports.get(old.name)
             new = changes.changed(old, change, edits, report, registry.ids)
             updated.append(replace(new, common_at=common.changed_at))
             answers.append(changes.described(old, new, change, report))
-            if is_too_new and report and report.ca_id is None:
-                answers[-1].warnings.append(f"the shop {NEEDS_ROOT}")
         changes.check_overlaps(known, updated)
         if change.all:
             changes.check_common(common, change)

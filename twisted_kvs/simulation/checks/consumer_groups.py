@@ -70,13 +70,11 @@ class ConsumerGroupChecks(QueueChecks):
 
     def _check_one_entry(self, listing: QueueCall) -> None:
         """Check that no ``XADD`` has added two entries; contents are unique."""
-        is_old = listing.key in self._log.unrecorded_streams
         entries = listing.reply if isinstance(listing.reply, list) else []
         contents = Counter(fields[-1] for _, fields in entries)
         for push in self._calls_with(Act.PUSH):
-            excuse = self._excuse_for_repeat(push) if is_old else None
             is_once = contents[push.commands[0][-1]] < 2
-            self._demand("groups, one copy", is_once, excuse, push, listing)
+            self._demand("groups, one copy", is_once, None, push, listing)
 
     def _check_deliveries(self, entries: list[str], pending: set[str]) -> None:
         no_group = self._log.early_answers.loss(self._calls[-1].key, "CREATE")

@@ -11,7 +11,6 @@ from collections.abc import Mapping
 
 from twisted_kvs.commands.table import RESTORE
 from twisted_kvs.core.causality import Name, VersionVector
-from twisted_kvs.core.formats.protocol import PROTOCOL_MIN
 from twisted_kvs.core.keys.rows import RECEIPTS
 from twisted_kvs.core.versions import Antichain
 from twisted_kvs.requests.write.batch import OpenBatch
@@ -31,9 +30,7 @@ class JobLog:
         """For each job: the node's version vector at each push, pop or removal."""
         self.pushed: Counter[int] = Counter()
         self.unrecorded: set[int] = set()
-        """The jobs whose second copy no merge can find: those of a sorted set, and
-        those that were pushed beside a node of the last release."""
-        self.unrecorded_streams: set[str] = set()
+        """The jobs whose second copy no merge can find: those of a sorted set."""
         self.put_back: dict[int, list[float]] = {}
         """When each job's pop was undone."""
         self.primaries: dict[int, list[Name]] = {}
@@ -58,14 +55,11 @@ class JobLog:
         taken = [*{*taken, *jobs_in([one.replies for one in batch.accepted])}]
         steps = [step for one in batch.accepted for step in one.request.options.steps]
         in_commands = jobs_in([words for s in steps for _, words, _ in s.commands])
-        is_old = process.node.protocol.version == PROTOCOL_MIN
         for name, words, _ in [command for step in steps for command in step.commands]:
             if name in (b"lpush", b"rpush", b"zadd"):
                 self.pushed.update(jobs_in(words))
-                if name == b"zadd" or is_old:
+                if name == b"zadd":
                     self.unrecorded.update(jobs_in(words))
-            elif name == b"xadd" and is_old:
-                self.unrecorded_streams.add(words[0].decode())
             elif name.decode() == RESTORE.name:
                 receipt = [v.value for v in before.get(words[0].decode(), ())]
                 for number in jobs_in(receipt):

@@ -46,8 +46,6 @@ class MirrorFlow(Flow):
         """The keys that have got a TTL, or one for a field."""
         self.tampered: set[bytes] = set()
         """The keys that a client or an import has written at the target."""
-        self._older_at = -1.0
-        """When an end last had a node of the last release, which writes in parts."""
         self._had: dict[bytes, set[object]] = {}
         self._shown: dict[Process, dict[tuple[str, bytes], object]] = {}
         self._gone: set[tuple[str, bytes]] = set()
@@ -72,8 +70,6 @@ class MirrorFlow(Flow):
 
     def on_commit(self, end: MonitoredEnd, process: Process) -> None:
         """Look at a node of either end that has stored a write."""
-        if self.source.machines.speaks or self.target.machines.speaks:
-            self._older_at = self.now
         if end is self.source:
             for (_, name), value in self._read(end, process, self.sources).items():
                 self._had.setdefault(name, set()).add(value)
@@ -132,8 +128,6 @@ class MirrorFlow(Flow):
         excuse: Cause | Event | None = None
         if name in self.tampered:
             excuse = Event.STALE_NODE
-        elif self.written_at[name] <= self._older_at:
-            excuse = Event.MEMBERSHIP_CHANGE
         elif len(self.target.names) > 1 and isinstance(value, frozenset):
             # Both sides of a partition may copy a collection, and the copies merge.
             since = self.written_at[name] - SETTLED_S

@@ -193,8 +193,8 @@ class QueueChecks:
             for number, copies in Counter(call.jobs).items():
                 if call.key != MOVED and number not in log.put_back:
                     push = self._pushes[number]
-                    is_old = number in log.unrecorded
-                    excuse = self._excuse_for_repeat(push) if is_old else None
+                    may_repeat = number in log.unrecorded
+                    excuse = self._excuse_for_repeat(push) if may_repeat else None
                     lines = f"element {number} is in its list twice", push, call
                     self._demand("one copy", copies == 1, excuse, *lines)
 

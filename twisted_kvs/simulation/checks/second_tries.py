@@ -15,7 +15,6 @@ from collections import Counter
 from typing import NamedTuple
 
 from twisted_kvs.core.causality import Dot, VersionVector, actor_name
-from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.keys.rows import is_internal
 from twisted_kvs.core.replica.records.executed import FORWARDED_S
 from twisted_kvs.requests.accepted import Accepted
@@ -74,13 +73,8 @@ class SecondTryChecks:
             return
         made = _Try(min(new), now, is_second, request.payload.vector)
         tries = self._tries.setdefault((options.id.partition("+")[0], key), [])
-        # While a member speaks the last release's protocol, no try is dated back.
-        is_dated = options.attempt.repeat is not None or all(
-            one.node.protocol.version >= PROTOCOL_VERSION
-            for one in self._cluster.processes
-        )
         is_single = self._sent[options.id] < 2 and "+" not in options.id
-        if is_second and is_dated and is_single:
+        if is_second and is_single:
             for first in tries:
                 self._open[first.dot, made.dot] = made, 0
         tries.append(made)

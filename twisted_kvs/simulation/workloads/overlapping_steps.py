@@ -120,7 +120,7 @@ class OverlappingSteps(ScriptedClients):
         self._nodes = [
             node
             for node, name in enumerate(testbed.names)
-            if share_order(name, testbed.at(primary), self._keys[0], since=now)
+            if share_order(name, testbed.at(primary), self._keys[0])
             if not testbed.timeline.find(outside, since=now, node=name)
         ]
         # Only the first long step and one short step race for this new key.

@@ -91,10 +91,7 @@ class Overload:
         cluster, sites = self._testbed.cluster, self._testbed.monitor.sites
         if cluster.settings.redis_local or not cluster.sites:
             return nodes
-        now = cluster.clock.seconds()
-        return [
-            x for x in nodes if sites.share_order(x.name, home.name, key, since=now)
-        ]
+        return [x for x in nodes if sites.share_order(x.name, home.name, key)]
 
     def _members(self, crowd: ConcurrentClients) -> list[Process]:
         """Return the awake processes, except those that are not added yet."""

@@ -21,7 +21,6 @@ from twisted_kvs.core.keys.link_rules import RECORDS
 from twisted_kvs.slots import slot_of
 from twisted_kvs.transfer.loads.migration import LeftOut
 from twisted_kvs.transfer.loads.target_status import TargetStatus
-from twisted_kvs.transfer.redis.collections import EXPIRY_PROBE
 from twisted_kvs.transfer.redis.store import ASK_BYTES_MAX
 from twisted_kvs.transfer.redis_connection import Refusal, Words, as_dict
 from twisted_kvs.transfer.stores import Key, RecentChanges, SourceLost
@@ -48,7 +47,6 @@ class ClusterStore:
         self._client, self._status = client, status
         self._has_groups = copying.has_groups(client)
         self._checkpoint, self._is_source = "", False
-        self._has_field_ttls = False
 
     def __str__(self) -> str:
         return "the cluster"
@@ -123,12 +121,7 @@ class ClusterStore:
         backup.load(self._client, [msgspec.json.Encoder().encode_lines(libraries)])
 
     def has_field_ttls(self) -> bool:
-        # Ask until the answer is yes: the cluster may be updated meanwhile.
-        if not self._has_field_ttls:
-            [reply] = self.ask(0, [EXPIRY_PROBE], writes=False)
-            is_refused = isinstance(reply, Refusal) and "WRONGTYPE" not in reply.message
-            self._has_field_ttls = not is_refused
-        return self._has_field_ttls
+        return True
 
     def watch(self, *, is_source: bool = True) -> None:
         self._is_source = is_source

@@ -19,16 +19,14 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from typing import NamedTuple
 
 from attrs import define
 
 from twisted_kvs.client import Client, backup, copying
-from twisted_kvs.client.exporting import NoSnapshot
 from twisted_kvs.core.errors import BadRequest, Forbidden, Unanswered
 from twisted_kvs.core.keys.link_rules import RECORDS
-from twisted_kvs.transfer.backups.files import ends_backup
 from twisted_kvs.transfer.backups.index import DISK_ERRORS
 
 from .imported_values import LIBRARIES, ImportedValues, LineValue, imported_values
@@ -123,19 +121,8 @@ class ExistingKeys:
         return (one for one in values.read(lines) if self._is_concerned(one.database))
 
     def _lines(self, prefix: str, warn: Callable[[str], object]) -> Iterator[bytes]:
-        """Yield the target's keys; call ``warn`` if they may lack writes."""
-        client = self._client
-        try:
-            yield from backup.export(client, prefix, everything=False, warn=warn)
-        except NoSnapshot:
-            # The target may run 0.9.0, and a comparison needs no single moment.
-            with closing(backup.follow(client, prefix, warn=lambda _: None)) as pieces:
-                for piece in pieces:
-                    yield piece
-                    if ends_backup(piece):
-                        break
-            if client.stale:
-                warn("the node lags, see kvs status")
+        """Return the target's keys; call ``warn`` if they may lack writes."""
+        return backup.export(self._client, prefix, everything=False, warn=warn)
 
     def _is_concerned(self, database: int) -> bool:
         return database == LIBRARIES or self._database in (None, database)
