@@ -1,10 +1,10 @@
-# Optional: "pipx install pre-commit && pre-commit install" checks each commit. Needs nox.
+# Optional: "pipx install pre-commit && pre-commit install" checks each commit. Needs .venv.
 repos:
   - repo: local
     hooks:
-      - id: lint
-        name: ruff, import contracts, house rules
-        entry: nox -s lint
+      - id: quick
+        name: ruff, import contracts, unit tests
+        entry: .venv/bin/nox
         language: system
         pass_filenames: false
         files: \.(py|toml|cfg)$

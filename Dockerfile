@@ -5,8 +5,8 @@
 #       -e K=3 -e VIEW=10.0.0.21:8080,... -e IPPORT=10.0.0.21:8080 twisted-kvs
 #
 # Any image that has Python 3.11 or newer with venv will do as base, and CA certificates
-# where dependencies come from an index.  deploy/base_image.sh makes one from Debian's
-# packages where no registry can be reached.
+# where dependencies come from an index.  deploy/base_image.sh makes one where no
+# registry can be reached.
 # The default is the fastest Python for which all locked packages have wheels.
 ARG BASE=python:3.14-slim
 

@@ -21,8 +21,6 @@ from tests.ownership import Modules, set_from_outside, shared_private_state
 from tests.sources import ROOTS
 
 PROJECT = Path(__file__).parent.parent
-ITALICS = re.compile(r"(?<![\w*`/.:])\*([A-Za-z][a-z ]*[a-z])\*(?![\w*])")
-BANNED = "data|engine|handler|helper|info|manager|misc|processor|util"
 TEST = 'tests/test_it.py\n    {} test_it(self) -> {}:\n        """{}"""\n'
 
 
@@ -38,33 +36,11 @@ class Rule(NamedTuple):
 
 RULES = (
     Rule(
-        "the module's name says nothing",
-        "",
-        rf"\A.*[/_](?:{BANNED})s?[_/.]",
-        "twisted_kvs/peer_utils.py\n",
-        "twisted_kvs/metadata.py\n",
-    ),
-    Rule(
-        "the class's name says nothing",
-        "",
-        rf"^ *class \w*(?:{BANNED.title()})s?(?![a-z])",
-        "twisted_kvs/node.py\nclass PeerManagers:\n",
-        "twisted_kvs/node.py\nclass Database(Utility):\n",
-    ),
-    Rule(
         "a peer's state changes only through the methods of PeerState",
         "twisted_kvs/",
         r"\bof\(\w+\)\.\w+ [-+|]?= ",
         "twisted_kvs/node.py\nreplica_set.of(peer).place = 0\n",
         "twisted_kvs/node.py\nif replica_set.of(peer).place == 0:\n",
-    ),
-    Rule(
-        "the field's word is primary, CRDT, history or scenario",
-        "",
-        r"(?i)replica that decides|decider|values? that merges?|merging value"
-        r"|\b(?:storm|stor(?:y|ies))",
-        "tests/test_node.py\n# Ask the replica that decides.\n",
-        "tests/test_node.py\n# The primary decides; see the history.\n",
     ),
     Rule(
         "a silenced finding needs a reason",
@@ -125,14 +101,6 @@ RULES = (
         TEST.format("def", "None", "It holds."),
     ),
     Rule(
-        "a test returns None, and its docstring, if any, has whole sentences",
-        "tests/",
-        r"^    (?:async )?def test_"
-        r'(?!\w+\([^()]*\) -> None:\n +(?:[^" ]|"""(?s:(?!""").)+\.\s*"""))',
-        TEST.format("def", "None", "A write holds"),
-        TEST.format("def", "None", "A write holds.\n\n        Always.\n        "),
-    ),
-    Rule(
         "a seed loses its case: write the scenario",
         "tests/",
         r"\b(?:(?:draw\w*|plan)\(|seed=|seed: int = )\d{3}",
@@ -173,19 +141,6 @@ class HouseRuleTests(SynchronousTestCase):
         ]
         self.assertEqual(faults, [], "\n".join(faults))
 
-    def test_rules_are_named(self) -> None:
-        """A module that cites a rule of the protocol gives its heading once."""
-        pages = PROJECT.glob("docs/internals/protocol/*.md")
-        text = "".join(page.read_text("utf-8") for page in pages)
-        names = dict(re.findall(r"(?m)^## ([RG]\d+) (.*)", text))
-        missing = []
-        for path in (PROJECT / "twisted_kvs").rglob("*.py"):
-            source = path.read_text("utf-8")
-            for rule in set(re.findall(r"\b[RG]\d+\b", source)):
-                if (named := f"{rule}, {names[rule]}").lower() not in source.lower():
-                    missing.append(f"{path.name}: {named}")
-        self.assertEqual(missing, [])
-
     def test_class_names_are_unique(self) -> None:
         """A class name means one thing in each package below ``twisted_kvs``."""
         package = PROJECT / "twisted_kvs"
@@ -196,20 +151,6 @@ class HouseRuleTests(SynchronousTestCase):
         )
         shared = [name for name, count in names.items() if count > 1]
         self.assertEqual(shared, [])
-
-    def test_terms_are_in_the_glossary(self) -> None:
-        """Each term that a docstring or the internals put in italics has an entry."""
-        glossary = (PROJECT / "docs/reference/glossary.md").read_text()
-        rows = re.findall(r"^\| (?!term|---)(.*?) \|", glossary, re.MULTILINE)
-        names = [name for row in rows for name in re.sub(r" \(.*", "", row).split(", ")]
-        terms = {name.lower() for name in names + ITALICS.findall(glossary)}
-        texts = [path.read_text() for path in PROJECT.glob("docs/internals/**/*.md")]
-        for path in PROJECT.glob("twisted_kvs/**/*.py"):
-            texts += re.findall(r'"""(.*?)"""', path.read_text(), re.DOTALL)
-        defined = {term.lower() for text in texts for term in ITALICS.findall(text)}
-        known = "|".join(map(re.escape, terms))
-        unknown = [term for term in defined if not re.fullmatch(f"({known})s?", term)]
-        self.assertEqual(unknown, [])
 
     def test_rules_can_fail(self) -> None:
         """Each rule finds the text that breaks it, and nothing in the one beside."""

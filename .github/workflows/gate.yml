@@ -1,4 +1,4 @@
-# Runs the gate, .ci/run, for each push and pull request, also in a fork.
+# Runs the gate for each push and pull request, also in a fork, and the rest each night.
 name: gate
 
 on:
@@ -6,18 +6,43 @@ on:
     branches: ["**"]
   pull_request:
   workflow_dispatch:
+  schedule:
+    - cron: "17 1 * * *"
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
 
 jobs:
-  gate:
+  parts:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    outputs:
+      names: ${{ steps.list.outputs.names }}
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - id: list
+        name: Choose the gate, or each nightly part as a job of its own
+        run: |
+          names='["gate"]'
+          if [ "$GITHUB_EVENT_NAME" = schedule ]; then
+            names=$(pipx run nox --list --json --tags nightly | jq -c 'map(.name)')
+          fi
+          echo "names=$names" >>"$GITHUB_OUTPUT"
+
+  run:
+    name: ${{ matrix.part }}
+    needs: parts
+    strategy:
+      fail-fast: false
+      matrix:
+        part: ${{ fromJSON(needs.parts.outputs.names) }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
     # The gate installs Debian's packages, some of which Ubuntu has only as snaps.
     container:
       image: debian:12
@@ -49,15 +74,17 @@ jobs:
           persist-credentials: false
       # The checkout belongs to the runner's user, and the gate runs as root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      # The gate gets Helm and actionlint from conda-forge.
+      # Python, Helm and other programs come from conda-forge.
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
-      - run: .ci/run
-      - name: Keep the output of each part
+      - run: .ci/run "$PART"
+        env:
+          PART: ${{ matrix.part }}
+      - name: Keep the output and the logs of the nodes
         if: failure()
         uses: actions/upload-artifact@v7
         with:
-          name: results
+          name: results-${{ matrix.part }}
           path: .nox/results
           include-hidden-files: true

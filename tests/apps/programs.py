@@ -18,7 +18,6 @@ from tests.process.harness import (
 )
 
 HERE = Path(__file__).parent
-CHOSEN = os.environ.get("KVS_APP_TESTS", "").split()
 INTERPRETERS = {
     ".js": ("env", "NODE_PATH=/usr/share/nodejs", "node"),
     ".php": ("php",),

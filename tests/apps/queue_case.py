@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
@@ -19,7 +18,6 @@ from twisted_kvs.cli.demo.children import DISTANT
 from .programs import find_programs
 from .queue_clients import QueueClient
 
-CHOSEN = os.environ.get("KVS_QUEUE_TESTS", "").split()
 JOBS_S = 180.0
 """Laravel hands out a job again 90 s after it has reserved it."""
 POLL_S = 0.3
@@ -33,7 +31,6 @@ ON_STREAMS = "docket", "faststream", "messenger", "streaq", "taskiq"
 class QueueCase(CuttableCase):
     """Three nodes with producers and workers, none of which may exit."""
 
-    skip = None if CHOSEN else "needs other software; KVS_QUEUE_TESTS turns it on"
     command = CUTTABLE
     supervised: tuple[str, ...] = ()
     """The libraries whose workers may exit all the same; they are started again."""
@@ -169,6 +166,6 @@ class QueueCase(CuttableCase):
 
 
 def without(*libraries: str) -> list[str]:
-    """Return the chosen libraries except these."""
-    programs = find_programs(*(f"queues/{name}-jobs.*" for name in CHOSEN))
+    """Return all libraries except these."""
+    programs = find_programs("queues/*-jobs.*")
     return sorted({path.stem.removesuffix("-jobs") for path in programs} - {*libraries})

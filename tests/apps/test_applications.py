@@ -5,19 +5,14 @@ A program exits with 0 if all that it asserts is true.  It finds empty databases
 the addresses of two nodes in ``REDIS`` and ``OTHER``; it may listen at ``SPARE``.  If
 it prints the line "cut" or "heal", the test does that between the two nodes and answers
 with a line.
-
-``KVS_APP_TESTS`` chooses programs, such as ``python/* php/laravel.php``.  With
-``KVS_APP_REDIS=1`` they run against a real Redis instead.
 """
 
 from __future__ import annotations
 
-import os
 import subprocess
 from pathlib import Path
 
 from tests.apps.programs import (
-    CHOSEN,
     HERE,
     find_programs,
     run_program,
@@ -28,7 +23,8 @@ from tests.process.cutting import CuttableCase
 from tests.process.harness import free_names, wait_until
 from tests.process.redis_servers import REDIS_8, Address
 
-WITH_REDIS = bool(os.environ.get("KVS_APP_REDIS"))
+OF_QUEUES = "bullmq-ids.py", "docket-periodic.py", "partition.py", "pretalx.sh"
+"""The other programs in ``queues/`` are workers, which ``test_queues.py`` runs."""
 NEED_NODES = "partition", "docket-periodic", "cluster-clients"
 """The programs that one Redis cannot serve."""
 NEED_REDIS_8 = "client-side-cache", "redis-om"
@@ -38,14 +34,28 @@ NEED_REDIS_8 = "client-side-cache", "redis-om"
 class ApplicationTests(CuttableCase):
     """One cluster serves all programs, one after the other."""
 
-    skip = None if CHOSEN else "needs other software; KVS_APP_TESTS turns it on"
+    def test_python(self) -> None:
+        self.run_programs("python/*")
 
-    def test_programs(self) -> None:
-        """Each program does with nodes what it does with Redis."""
-        programs = find_programs(*CHOSEN)
-        self.assertTrue(programs, f"no program matches {CHOSEN}")
+    def test_php_ruby_and_tools(self) -> None:
+        self.run_programs("php/*", "ruby/*", "tools/*")
+
+    def test_servers(self) -> None:
+        self.run_programs("servers/*")
+
+    def test_job_libraries(self) -> None:
+        self.run_programs(*(f"queues/{name}" for name in OF_QUEUES))
+
+    def test_the_programs_also_pass_with_a_real_redis(self) -> None:
+        folders = "python/*", "php/*", "ruby/*", "tools/*", "servers/*"
+        self.run_programs(*folders, with_redis=True)
+
+    def run_programs(self, *patterns: str, with_redis: bool = False) -> None:
+        """Fail unless each of these programs passes."""
+        programs = find_programs(*patterns)
+        self.assertTrue(programs, f"no program matches {patterns}")
         names = free_names(3)
-        if WITH_REDIS:
+        if with_redis:
             servers = [self.start_redis(names[0])]
             left_out = NEED_NODES + (() if REDIS_8 else NEED_REDIS_8)
             programs = [path for path in programs if path.stem not in left_out]
@@ -55,7 +65,7 @@ class ApplicationTests(CuttableCase):
         for number, program in enumerate(programs):
             at = number % len(servers)
             server, other = servers[at], servers[at - 1]
-            if WITH_REDIS and program.stem in NEED_REDIS_8:
+            if with_redis and program.stem in NEED_REDIS_8:
                 server = other = self.start_redis(*free_names(1), program=REDIS_8)
             code, printed = self.run_at(program, at, server, other)
             is_good = code == 0

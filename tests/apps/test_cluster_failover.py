@@ -26,7 +26,7 @@ from tests.process.redis_servers import IN_MEMORY
 from tests.process.timing import PATIENCE_S, limit_s
 from twisted_kvs.core.settings import Settings
 
-from .programs import CHOSEN, HERE
+from .programs import HERE
 
 LIBRARIES = "redis-py", "glide"
 REDIS_PORT = 7379
@@ -80,9 +80,7 @@ class ClientLoop:
 class ClusterFailoverTests(HostCase):
     """Three replicas, and clients that were given only the first master."""
 
-    if not CHOSEN:
-        skip = "needs other software; KVS_APP_TESTS turns it on"
-
+    has_tls = True
     size = 3
     groups = 1
 

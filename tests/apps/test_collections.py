@@ -4,28 +4,21 @@ Runs applications whose hashes, sets and sorted sets grow large, through ``kill 
 The programs in ``collections/`` run as ``test_applications.py`` says, at a node that is
 not the primary.  They find their number of jobs or entries in ``SIZE``.  Their orders
 are "kill" for the primary, and "restart" for the same node.
-
-``KVS_COLLECTION_SCALE`` multiplies the sizes, and turns the tests on.
 """
 
 from __future__ import annotations
-
-import os
 
 from tests.process.harness import free_names
 
 from .programs import HERE, run_program, wait_equal
 from .queue_case import QueueCase
 
-SCALE = float(os.environ.get("KVS_COLLECTION_SCALE", "0"))
 PROGRAM_S = 3600.0
 """For a busy machine.  A program that makes no progress ends much earlier."""
 
 
 class CollectionTests(QueueCase):
     """No job and no entry of a tag is lost."""
-
-    skip = None if SCALE else "needs other software; KVS_COLLECTION_SCALE turns it on"
 
     def run_with(self, size: int, program: str, **settings: str) -> None:
         """Run a program against a new cluster."""
@@ -41,8 +34,7 @@ class CollectionTests(QueueCase):
         code, printed = run_program(
             HERE / "collections" / program,
             self.directory,
-            {"REDIS": "{}:{}".format(*self.ports[own]), "SIZE": f"{size * SCALE:.0f}"}
-            | settings,
+            {"REDIS": "{}:{}".format(*self.ports[own]), "SIZE": str(size)} | settings,
             {"kill": kill, "restart": lambda: self.bring_back(others[0])},
             PROGRAM_S,
         )

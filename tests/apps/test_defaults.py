@@ -43,7 +43,7 @@ from tests.process.redis_servers import IN_MEMORY
 from tests.process.timing import PATIENCE_S, TIMED
 from twisted_kvs.service.configuration.env_file import read_env_file
 
-from .programs import CHOSEN, HERE, INTERPRETERS, wait_equal
+from .programs import HERE, INTERPRETERS, wait_equal
 
 WAYS = "direct", "sentinel", "balancer"
 RESTARTS = 2
@@ -209,8 +209,6 @@ def wrong_jobs(calls: Sequence[ClientCall], redis: Any) -> Iterator[str]:
 
 class DefaultClientTests(NodesCase):
     """The nodes and the balancer of ``kvs init``, with all clients at once."""
-
-    skip = None if CHOSEN else "needs other software; KVS_APP_TESTS turns it on"
 
     def spawn(self, *command: object, **settings: str) -> subprocess.Popen[str]:
         process = subprocess.Popen(

@@ -80,12 +80,6 @@ print(users, {job.get(timeout=90) for job in jobs})
 class DjangoPageTests(NodesCase):
     """Three nodes with TLS and tokens, a worker, and a process of the site."""
 
-    skip = (
-        None
-        if os.environ.get("KVS_APP_TESTS")
-        else "needs Django and Celery; KVS_APP_TESTS turns it on"
-    )
-
     def setUp(self) -> None:
         super().setUp()
         self.files = self.directory / "kvs-cluster"

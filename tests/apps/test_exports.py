@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 
 from tests.process.commands import CommandCase
@@ -17,12 +16,6 @@ VALUES = {"app/empty": b"", "app/größe": b"\0\xff", "app/json": b'{"a":\n"<1>"
 
 class RealExportTests(CommandCase, RedisServersCase):
     """The commands of ``docs/operations/backup-and-migration.md``, on loopback."""
-
-    skip = (
-        None
-        if os.environ.get("KVS_APP_TESTS")
-        else "needs Consul and etcd; KVS_APP_TESTS turns it on"
-    )
 
     def serve(self, *command: str) -> None:
         """Start a server."""

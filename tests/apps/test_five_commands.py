@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import re
 import subprocess
 import sys
@@ -69,8 +68,7 @@ print(*[caches[name].get_or_set(name, name) for name in caches])
 class FiveCommandsTests(NodesCase):
     """Three machines, each with a node and a balancer; no file is edited."""
 
-    if not (os.environ.get("KVS_APP_TESTS") and os.environ.get("KVS_HOST_TESTS")):
-        skip = "needs HAProxy, root, KVS_APP_TESTS and KVS_HOST_TESTS"
+    has_tls = True
 
     def setUp(self) -> None:
         super().setUp()

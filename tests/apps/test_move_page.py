@@ -7,7 +7,6 @@ import shlex
 import subprocess
 import sys
 import time
-from pathlib import Path
 
 from tests.pages import PROJECT, Commands, prints, read_commands
 from tests.process.following_case import READY, FollowingCase, url
@@ -16,19 +15,15 @@ from tests.process.redis_contents import connect
 from tests.process.redis_servers import REPLY_S, Address
 from tests.process.timing import limit_s
 
-PROGRAM = Path(__file__).with_name("django_site_moving.py")
+from .programs import HERE
+
+PROGRAM = HERE / "django_site_moving.py"
 PAUSE_S = limit_s(5.0)
 Processes = list[subprocess.Popen[str]]
 
 
 class MovePageTests(FollowingCase):
     """A real Redis, and three nodes."""
-
-    skip = (
-        None
-        if os.environ.get("KVS_APP_TESTS")
-        else "needs Django and Celery; KVS_APP_TESTS turns it on"
-    )
 
     def load(self, at: Address, *roles: str) -> Processes:
         """Start processes of the application, which wait before they connect."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Sequence
 from random import Random
@@ -14,7 +13,7 @@ from tests.process.redis_commands import Commands
 from tests.process.redis_families import FIELD_TTL_COMMANDS, FIELD_TTLS, NEWER
 from tests.process.redis_servers import REDIS_8, SEED
 
-HISTORIES = int(os.environ.get("KVS_ORACLE_HISTORIES", "60"))
+HISTORIES = 60
 _TINY_PAGES = """
 from twisted_kvs.core.settings import PageSize, Settings
 Settings.__init__.__kwdefaults__["page_size"] = PageSize(items=1)
@@ -23,8 +22,6 @@ Settings.__init__.__kwdefaults__["page_size"] = PageSize(items=1)
 
 class NewerTests(OracleCase):
     """One node beside Valkey."""
-
-    skip = None if os.environ.get("KVS_APP_TESTS") else "KVS_APP_TESTS turns it on"
 
     def test_same_replies(self) -> None:
         """A node replies as Valkey does, also to wrong types and bad arguments."""

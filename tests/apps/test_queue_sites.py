@@ -1,7 +1,5 @@
 """
 Runs job queues at two distant sites, with no setting for any library.
-
-``KVS_QUEUE_TESTS`` chooses the libraries, as in ``test_queues.py``.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """
 Runs the job queues of other projects against three nodes, through faults.
 
-``KVS_QUEUE_TESTS`` chooses the libraries, such as ``celery rq`` or ``*``.  They share
-one cluster, and meet each fault together.
+All libraries share one cluster, and meet each fault together.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ from tests.process.redis_families import FIELD_TTL_COMMANDS
 from tests.process.redis_servers import IN_MEMORY, Address, RedisServersCase, converse
 from tests.resp.foreign_keys import FOREIGN, NEIGHBOUR, OWN, foreign_calls
 
-from .programs import CHOSEN, HERE, PROGRAM_S
+from .programs import HERE, PROGRAM_S
 
 EDGES = f"""
     MULTI; GET {OWN}; GET {NEIGHBOUR}; EXEC; EXEC
@@ -41,8 +41,6 @@ NOT_IN_REDIS = "kvs.", "delifeq", "hgetdel", *FIELD_TTL_COMMANDS
 
 class ShardTests(RealMachinesCase, RedisServersCase):
     """Machines with two groups."""
-
-    skip = None if CHOSEN else "needs other software; KVS_APP_TESTS turns it on"
 
     def start_machines(self, names: list[str]) -> Address:
         """Return the Redis port of the first group of the last machine."""

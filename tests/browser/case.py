@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 from urllib.parse import quote
 
 from tests.process.asking import ask
@@ -25,12 +24,6 @@ NAMES = "return [...document.querySelectorAll('#keys .name')].map((a) => a.textC
 
 class BrowserCase(NodesCase):
     """A test with a browser, which must find no fault with the page."""
-
-    skip: str | None = (
-        None
-        if os.environ.get("KVS_BROWSER_TESTS")
-        else "starts a browser; KVS_BROWSER_TESTS=1 turns it on"
-    )
 
     def setUp(self) -> None:
         """Start the browser."""

@@ -356,4 +356,7 @@ class AgentInMemory(TwistedInMemory):
         return super().connect(nodes, agent=agent, **options)
 
     def endpointForURI(self, uri: URI) -> IStreamClientEndpoint:
-        return TCP4ClientEndpoint(self.world, uri.host.decode(), uri.port)
+        """Dial the first address of a name that listens, and give up soon."""
+        host, world = uri.host.decode(), self.world
+        found = [at for at in world.hosts.get(host, ()) if world.is_listening(at, PORT)]
+        return TCP4ClientEndpoint(world, [*found, host][0], uri.port, timeout=0.5)

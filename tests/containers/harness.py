@@ -6,7 +6,6 @@ They are asked from outside, at their addresses, which this machine reaches.
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Iterator, Sequence
 from functools import wraps
@@ -104,9 +103,6 @@ class Container:
 
 class ContainerCase(SynchronousTestCase):
     """A test with containers on a network of its own."""
-
-    if not os.environ.get("KVS_CONTAINER_TESTS"):
-        skip = "needs a Docker engine and an image; KVS_CONTAINER_TESTS=1 turns it on"
 
     def setUp(self) -> None:
         """Create a network; remove everything at the end."""

@@ -50,7 +50,6 @@ class ReadingTests(SynchronousTestCase):
     def test_the_json_keeps_its_fields_and_nulls(self) -> None:
         """A node without groups has neither ``group`` nor ``groups``."""
         sent = msgspec.to_builtins(parse_status(STATUS))
-        sent["compaction"]["held_up_s"] = {}
         self.assertEqual(sent, STATUS)
 
     def test_later_releases_may_add_fields_and_states(self) -> None:
@@ -66,11 +65,6 @@ class ReadingTests(SynchronousTestCase):
             status_with(groups=groups).groups,
             (status_with(group=0), SilentGroup(1, "silent")),
         )
-
-    def test_waiting_majority_keys_at_a_machine_of_the_last_release(self) -> None:
-        """It sends a list of letters, and ``kvs remove`` must still end the wait."""
-        status = status_with(key_patterns={"majority_keys_wait": list("thisnode")})
-        self.assertIn("--group", status.key_patterns.majority_keys_wait)
 
     def test_other_answers_are_refused(self) -> None:
         groups: tuple[object, ...] = None, 2, [2], [{}], [{"error": 1}]

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from tests.storage.commits import NAME, A, Commits, hash_of, listed, run_of
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.keys.rows import BULK_SEALS, CATALOG
+from twisted_kvs.core.keys.rows import BULK_SEALS, CATALOG, is_clear
 from twisted_kvs.core.replica.state import ReplicaState
 from twisted_kvs.core.versions import Version
 from twisted_kvs.groups.processes.splitting import directory_of, prepare
@@ -75,12 +75,12 @@ class StoppedMachine(NamedTuple):
                 with closing(store.snapshot()) as snapshot:
                     own = listed(snapshot)
                 assert store.result.live_hash == hash_of(own)
-                # Each group has the catalog of functions, and a part of each bulk seal.
-                shared = [v for v in own if v.key == CATALOG or v.key[0] == BULK_SEALS]
-                own = [one for one in own if one not in shared]
+                # Each group has the catalog and the clears, and a part of a bulk seal.
+                shared = [v for v in own if v.key == CATALOG or is_clear(v.key)]
+                own = [v for v in own if v not in shared and v.key[0] != BULK_SEALS]
                 assert all(slot_range.has(one.key) for one in own)
                 if not slot_range.number:
-                    own += [one for one in shared if one.key == CATALOG]
+                    own += shared
                 versions += own
         distinct = [state for state, _ in groupby(states)]
         return Held(distinct, sorted(versions, key=lambda one: one.dot))

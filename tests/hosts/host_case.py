@@ -48,9 +48,8 @@ def missing() -> str | None:
 class HostCase(NodesCase):
     """A test with four nodes, three of them replicas, each on its own host."""
 
-    if not os.environ.get("KVS_HOST_TESTS"):
-        skip = "makes network namespaces; KVS_HOST_TESTS=1 turns it on"
-
+    has_tls = False
+    """Whether the nodes use TLS and access tokens."""
     size = 4
     k = 3
 
@@ -58,8 +57,6 @@ class HostCase(NodesCase):
         """Make hosts and start a node on each; return when all serve."""
         reason = missing()
         if reason is not None:
-            if os.environ["KVS_HOST_TESTS"] == "required":
-                self.fail(f"required, but not possible here: {reason}")
             raise SkipTest(f"not possible here: {reason}")
         super().setUp()
         self._ground: list[Callable[[], None]] = []
@@ -80,7 +77,7 @@ class HostCase(NodesCase):
             self._ground.pop()()
 
     def _build(self) -> None:
-        self.secured = self._secure() if os.environ.get("KVS_HOST_SECURED") else {}
+        self.secured = self._secure() if self.has_tls else {}
         self.yardstick = Yardstick(self.directory)
         self._ground.append(self.yardstick.end)
         self.network = Network(self.size)

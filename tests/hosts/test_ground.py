@@ -39,19 +39,18 @@ class LeftOverTests(HostCase):
         self.assertTrue(self.hosts[0].within.replicas())
 
     def test_what_is_missing_is_said(self) -> None:
-        """Without the right to make hosts tests are skipped, or fail if required."""
-        skipped = self.run_without_rights("1")
+        """Without the right to make hosts tests are skipped."""
+        skipped = self.run_without_rights()
         self.assertIn("PASSED (skips=", skipped)
         self.assertIn("not possible here: ", skipped)
-        self.assertIn("FAILED (failures=", self.run_without_rights("required"))
 
-    def run_without_rights(self, wish: str) -> str:
+    def run_without_rights(self) -> str:
         """Run tests with hosts without the right to make any; return the output."""
-        trial = ("-m", "twisted.trial", "--temp-directory", self.directory / wish)
+        trial = ("-m", "twisted.trial", "--temp-directory", self.directory / "trial")
         done = subprocess.run(
             [*WITHOUT_RIGHTS, sys.executable, *trial, A_TEST],
             cwd=PROJECT,
-            env=clean_environment({"KVS_HOST_TESTS": wish}),
+            env=clean_environment({}),
             capture_output=True,
             text=True,
             timeout=ENDS_S,

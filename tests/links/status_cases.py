@@ -19,7 +19,9 @@ def new_report(check: str = "", **pull: Any) -> Report:
     """Return the report of a shop that can check; ``pull`` changes its first rule."""
     first, *others = status_report().rules
     rules = [replace(first, **pull), *others]
-    return Report("0.10.0", 30, 0, rules, at=NOW, run="r", ca_id="", check=check)
+    return Report(
+        "0.10.0", 30, 0, rules, at=NOW, run="r", can_check=True, ca_id="", check=check
+    )
 
 
 class StatusCase(ChainCase):

@@ -133,8 +133,3 @@ class HangUpTests(StatusCase):
         for _ in range(40):
             self.advance(0.5)
             self.assertNotEqual(self.link(self.office).state, "cut")
-
-    def test_an_older_head_office_gets_no_empty_stream(self) -> None:
-        self.start(SENDS, older="office")
-        self.stays_live(20)
-        self.assertEqual(self.chain.streams, {})

@@ -217,11 +217,12 @@ class BadBodyTests(OfficeCase):
         self.assertEqual(self.call(body).status, 413)
 
     def test_deep_nesting(self) -> None:
-        """Nesting is limited in unknown fields and in values."""
+        """Nesting is limited in values, and causes no error in unknown fields."""
         for depth in 300, 100_000:
             deep = b"[" * depth + b"]" * depth
             self.assert_refused(applying("a", b'{"value":%b}' % deep))
-        self.assert_refused({"call": "load", "other": Raw(deep), "rule": PUSH})
+        unclosed = Raw(b"[" * depth)
+        self.assert_refused({"call": "load", "other": unclosed, "rule": PUSH})
 
     def test_invalid_fields(self) -> None:
         """Cursors, checkpoints, names and numbers are checked."""

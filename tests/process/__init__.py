@@ -1,1 +1,1 @@
-"""Few tests with real processes on loopback; ``KVS_PROCESS_TESTS=1`` turns them on."""
+"""Tests with real nodes on loopback, and the harness of all tests with real nodes."""

@@ -1,12 +1,11 @@
 """
 Compares the keyspace events of random commands with those of a real Redis.
 
-``KVS_ORACLE_SEED`` chooses other commands, and ``KVS_ORACLE_COMMANDS`` how many.
+``KVS_ORACLE_SEED`` chooses other commands.
 """
 
 from __future__ import annotations
 
-import os
 from collections.abc import Sequence
 from contextlib import closing
 from itertools import count
@@ -18,7 +17,7 @@ from .redis_commands import Commands, Words
 from .redis_families import FAMILIES
 from .redis_servers import REDIS_8, SEED, Address
 
-COMMANDS = int(os.environ.get("KVS_ORACLE_COMMANDS", "10000"))
+COMMANDS = 10_000
 _LEFT_OUT = {b"MULTI", b"EXEC", b"DISCARD", b"RESET", b"HELLO", b"AUTH", b"WAIT"}
 _END = b"__keyevent@0__:set", b"end"
 

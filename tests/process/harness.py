@@ -342,11 +342,7 @@ class NodesCase(SynchronousTestCase):
 class ProcessCase(NodesCase):
     """A test with real nodes on loopback."""
 
-    skip: str | None = (
-        None
-        if os.environ.get("KVS_PROCESS_TESTS")
-        else "starts processes; KVS_PROCESS_TESTS=1 turns it on"
-    )
+    skip: str | None = None
 
     def setUp(self) -> None:
         """Measure the machine's stalls, if tests are timed."""

@@ -8,7 +8,6 @@ next, as those of a pool do.  No history is left out, however slow an answer was
 from __future__ import annotations
 
 import math
-import os
 import socket
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -32,7 +31,7 @@ from .harness import wait_until
 from .redis_servers import REPLY_S, SEED, Address
 from .timing import PATIENCE_S
 
-RACES = int(os.environ.get("KVS_RACES", "300"))
+RACES = 300
 HTTP_WAIT_S = 0.4
 """HTTP has one second for an answer, so 503 and 504 are right after this wait."""
 ARRIVAL_S = 0.03

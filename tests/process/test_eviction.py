@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import random
 import threading
 import time
@@ -15,7 +14,7 @@ from .cutting import CuttableCase
 from .harness import MIB, free_names, wait_serving, wait_until
 from .redis_servers import converse
 
-CAP = int(os.environ.get("KVS_CACHE_TEST_MB", "10")) * 10**6
+CAP = 100 * 10**6
 FILES_MAX = CAP + max(2 * CAP, 64 * MIB)
 """The disk space that ``docs/operations/deployment.md`` asks for."""
 VALUE_BYTES, TOGETHER = 10_000, 20
@@ -25,7 +24,7 @@ HOT = [f"hot{number}" for number in range(10)]
 
 
 class CacheTests(CuttableCase):
-    """``KVS_CACHE_TEST_MB`` is the cap; the long run has 100."""
+    """Three nodes with a cap."""
 
     def test_ten_times_the_cap(self) -> None:
         """No write fails, the files stay small, read keys stay, and replicas agree."""

@@ -1,13 +1,9 @@
 """
 Racing clients see one Redis while the primary changes, and on a busy machine (R30).
-
-``KVS_RESTARTS`` is the number of restarts, and ``KVS_RACES`` that of the histories
-beside busy processes.
 """
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -21,7 +17,7 @@ from .racing import RACES, Races, Server, demand_one_redis, whole_cluster
 from .redis_servers import RedisServersCase, converse
 from .timing import PATIENCE_S
 
-RESTARTS = int(os.environ.get("KVS_RESTARTS", "30"))
+RESTARTS = 30
 STREAMS = 2
 """Histories that run at the same time, so that a stop seldom falls between two."""
 SPIN = "import os\nparent = os.getppid()\nwhile os.getppid() == parent: pass"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import sys
 from pathlib import Path
@@ -40,7 +39,7 @@ PRINTS = """
 ... a token is needed ...
 renewed True -NOAUTH ... +OK +OK +OK
 """
-MOVE_KEYS = int(os.environ.get("KVS_MOVE_KEYS", "100000"))
+MOVE_KEYS = 100_000
 MOVE_S = 900.0
 LOAD = f"""
 . kvs-cluster/client.env

@@ -1,14 +1,13 @@
 """
 Random commands get the same replies from our nodes as from a real Redis.
 
-``KVS_ORACLE_SEED`` chooses other histories, and ``KVS_ORACLE_HISTORIES`` how many.
+``KVS_ORACLE_SEED`` chooses other histories.
 ``_comparable`` leaves out only what ``docs/reference/redis-compatibility.md`` names as
 a difference, or what differs between two runs of Redis.
 """
 
 from __future__ import annotations
 
-import os
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing
@@ -32,7 +31,7 @@ from .piped_transactions import exchange, pipeline_of
 from .redis_commands import Commands, Words
 from .redis_servers import SEED, Address
 
-HISTORIES, STEPS = int(os.environ.get("KVS_ORACLE_HISTORIES", "100")), 30
+HISTORIES, STEPS = 100, 30
 _NOT_IN_MULTI = b"WAIT", b"SUBSCRIBE", b"PSUBSCRIBE"
 _REWRITE = b"SADD", b"ZADD", b"ZINCRBY", b"SMOVE", b"SPOP", b"APPEND"
 """If they change nothing, WATCH notices them at only one of the two servers."""

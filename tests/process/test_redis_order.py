@@ -1,7 +1,7 @@
 """
 Redis clients that race at real nodes get replies that one Redis could give (R30).
 
-``KVS_RACES`` is the number of histories, and ``KVS_ORACLE_SEED`` chooses others.
+``KVS_ORACLE_SEED`` chooses other histories.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 """
-Tests with real nodes at distant sites; ``KVS_SITE_TESTS=1`` turns them on.
+Tests with real nodes at distant sites.
 
 They need root, iproute2 and ``/dev/net/tun``.  ``bench/sites.py`` uses the same
 laboratory and measurements.

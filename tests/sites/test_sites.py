@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 import time
@@ -32,16 +31,13 @@ from .measurements import (
     latencies,
 )
 
-CUT_S = float(os.environ.get("KVS_SITE_CUT_S", "180"))
+CUT_S = 180.0
 ADDED_MS_MAX = 5 if TIMED else 40
 LOCKS = 20
 
 
 class SitesCase(SynchronousTestCase):
     """A test with a laboratory."""
-
-    if not os.environ.get("KVS_SITE_TESTS"):
-        skip = "makes network namespaces; KVS_SITE_TESTS=1 turns it on"
 
 
 class LatencyTests(SitesCase):

@@ -11,6 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.cli.machines import CommandsCase
 from tests.links.shops import pass_wall_time, report
 from twisted_kvs.cli.admin.link_table import SHOWN_MAX, link_lines
+from twisted_kvs.cli.commands import link_resume
 from twisted_kvs.cli.main import main
 from twisted_kvs.core.auth.link_tokens import decode_link_token
 from twisted_kvs.links.link_file import parse_link_file
@@ -120,6 +121,7 @@ class OfficeTests(CommandsCase):
 
     def test_texts_of_shops(self) -> None:
         """A shop can neither control the terminal, nor forge the line of another."""
+        self.patch(link_resume, "WAIT_S", 0)  # This shop never counts anew.
         report(self.office, held=True, reason="\x1b[2J\u202e\n  other: live")
         for command in "status", "link resume":
             self.assertIn(r"\x1b[2J\u202e\n  other: live", self.printed(command))

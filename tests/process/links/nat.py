@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 from unittest import SkipTest
 
@@ -73,16 +72,8 @@ class Router:
 class NatCase(ShopsCase):
     """A test whose head office and routers are hosts of one network."""
 
-    skip = (
-        None
-        if os.environ.get("KVS_HOST_TESTS")
-        else "makes network namespaces; KVS_HOST_TESTS=1 turns it on"
-    )
-
     def make_hosts(self, count: int) -> list[Host]:
         if reason := missing():
-            if os.environ["KVS_HOST_TESTS"] == "required":
-                self.fail(f"required, but not possible here: {reason}")
             raise SkipTest(f"not possible here: {reason}")
         self.network = Network(count)
         self.addCleanup(self.network.close)

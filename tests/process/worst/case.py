@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 from collections.abc import Mapping
@@ -12,18 +11,9 @@ from tests.process.harness import PROJECT, ProcessCase, clean_environment
 
 from .recorder import build_recorder
 
-TURNED_ON = bool(os.environ.get("KVS_WORST_TESTS"))
-
-
-def number_wanted(variable: str, default: int) -> int:
-    """Read how often something is to be done."""
-    return int(os.environ.get(variable, default))
-
 
 class WorstCase(ProcessCase):
     """A test that takes long, or more of the machine than others do."""
-
-    skip = None if TURNED_ON else "takes minutes; KVS_WORST_TESTS=1 turns it on"
 
     def recorder(self) -> Path:
         """Compile what watches a process."""

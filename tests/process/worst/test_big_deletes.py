@@ -20,10 +20,10 @@ from tests.process.harness import (
 )
 from tests.process.ledger import Ledger, early_settings
 
-from .case import WorstCase, number_wanted
+from .case import WorstCase
 from .large_values import file_bytes, have_same_writes
 
-KEYS = [f"file:{number}" for number in range(number_wanted("KVS_BIG_VALUES", 300))]
+KEYS = [f"file:{number}" for number in range(300)]
 VALUE = os.urandom(2**20 - 100).hex()
 MEMORY_BYTES_MAX = 400 * 2**20
 ERASED_S = 60 + len(KEYS)

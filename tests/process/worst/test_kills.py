@@ -3,7 +3,6 @@ kill -9 again and again under load: nothing acknowledged is lost, no store is da
 
 Processes are killed at any moment, also of their start and of a delta in parts; and,
 watched by ``recorder``, in the midst of a random change of a file, half of it done.
-``KVS_KILLS`` says how often in all.
 """
 
 from __future__ import annotations
@@ -30,14 +29,13 @@ from tests.process.surviving import Said, check_store, last_said
 from tests.process.timing import PATIENCE_S
 from twisted_kvs.storage.log_records import LOG_FILE
 
-from .case import WorstCase, end, number_wanted
+from .case import WorstCase, end
 from .recorder import Kill, recorder_variables
 from .registers import Registers, number_of
 from .stores import check_registers, directory_of
 
-ENOUGH = 200
+KILLS = 200
 """So many kills meet every kind of moment; fewer may miss one."""
-KILLS = number_wanted("KVS_KILLS", ENOUGH)
 NODE_KILLS = KILLS // 2
 STORE_KILLS = KILLS - NODE_KILLS
 KILLS_PER_STORE = 25
@@ -85,7 +83,7 @@ class NodeKillTests(WorstCase):
                 victim = self.nodes[turn % 2]
                 if turn < NODE_KILLS:
                     kinds[turn // 2 % len(kinds)](victim)
-                elif self.seen["receiving"] or KILLS < ENOUGH:
+                elif self.seen["receiving"]:
                     break
                 else:
                     # The time until the first part is stored depends on the machine.
@@ -97,7 +95,7 @@ class NodeKillTests(WorstCase):
         writes = self.written()
         print(f"{NODE_KILLS} kills of nodes, {writes} writes: {dict(self.seen)}")
         for moment in ("a start", "a commit", "a checkpoint", "a delta", "receiving"):
-            self.assertTrue(self.seen[moment] or KILLS < ENOUGH, f"none in {moment}")
+            self.assertTrue(self.seen[moment], f"none in {moment}")
 
     def kill_any_time(self, victim: NodeProcess) -> None:
         """Kill it while it answers."""
@@ -176,7 +174,7 @@ class EarlyKillTests(WorstCase):
         [name], chance, library = free_names(1), random.Random(3), self.recorder()
         node = self.node(name, K="1", VIEW=name, **early_settings(name, 50))
         ledger, plain = Ledger(name), node.settings
-        for turn in range(max(KILLS // 20, 2)):
+        for turn in range(KILLS // 20):
             start_all([node])
             with ledger.connected():
                 ledger.check()

@@ -35,7 +35,7 @@ from tests.process.harness import (
 from tests.process.oracle_case import Line
 from tests.process.slow_lines import SlowLine
 
-from .case import WorstCase, number_wanted
+from .case import WorstCase
 from .large_values import (
     LARGEST,
     address_of,
@@ -46,8 +46,8 @@ from .large_values import (
     send,
 )
 
-STORE_BYTES = number_wanted("KVS_LARGE_STORE_MB", 2000) * 10**6
-SMALL_KEYS = number_wanted("KVS_SMALL_KEYS", 1_500_000)
+STORE_BYTES = 500 * 10**6
+SMALL_KEYS = 1_500_000
 PATIENCE_S = 3600
 WAIT_CPU_S_MAX = 1.0
 

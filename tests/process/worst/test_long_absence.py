@@ -1,8 +1,5 @@
 """
 Two sites with a cap work through a long partition; it costs them only disk space.
-
-``KVS_ABSENCE_JOBS`` says how many jobs they run.  ``bench/absence.py`` measures the CPU
-time of their commands.
 """
 
 from __future__ import annotations
@@ -13,11 +10,11 @@ import time
 from tests.process.asking import status
 from tests.process.harness import MIB, NodeProcess, wait_until
 
-from .case import WorstCase, number_wanted
+from .case import WorstCase
 from .site_load import ORDERS, Application, Pipelines, step, unchecked
 from .two_sites import HEAL_S, AbsenceCase, files_bytes
 
-JOBS = number_wanted("KVS_ABSENCE_JOBS", 200_000)
+JOBS = 200_000
 EXPIRED_KEY_BYTES = 300
 """The mean for the small row that an expired key leaves, a whole counter or a freed
 value, with its indexes."""

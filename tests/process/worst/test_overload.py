@@ -16,7 +16,7 @@ from tests.process.asking import get, put, status
 from tests.process.harness import free_names, wait_until
 from twisted_kvs.core.memory_limits import PLENTY
 
-from .case import WorstCase, number_wanted
+from .case import WorstCase
 from .crowd import (
     OpenLoop,
     allow_files,
@@ -32,7 +32,7 @@ FILES = 18_000
 IDLE = 5000
 SLOW = 200
 VANISHING = 300
-LOAD_S = number_wanted("KVS_OVERLOAD_S", 10)
+LOAD_S = 10
 CALM = 256
 TIMES = 1.2
 """How much more than it can do a node is asked at first."""

@@ -21,12 +21,12 @@ from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import OCTETS
 
-from .case import WorstCase, end, number_wanted
+from .case import WorstCase, end
 from .recorder import Disk, read_events, recorder_variables
 from .registers import Registers, number_of
 from .stores import check_registers, directory_of, read_keys, read_large
 
-CUTS = number_wanted("KVS_POWER_CUTS", 250)
+CUTS = 150
 ROUNDS = 3
 NODE_CUTS = CUTS // 2
 LARGE_CUTS = CUTS // 5

@@ -1,8 +1,7 @@
 """
 The primary is paused or killed again and again, under Redis clients at all nodes.
 
-No acknowledged write is lost or doubled.  ``KVS_PAUSES`` and ``KVS_PRIMARY_KILLS`` say
-how often.
+No acknowledged write is lost or doubled.
 """
 
 from __future__ import annotations
@@ -20,10 +19,10 @@ from tests.process.harness import NodeProcess, free_names, start_all, wait_until
 from tests.process.redis_servers import RedisServersCase
 from tests.process.timing import PATIENCE_S
 
-from .case import WorstCase, number_wanted
+from .case import WorstCase
 
-PAUSES = number_wanted("KVS_PAUSES", 100)
-KILLS = number_wanted("KVS_PRIMARY_KILLS", 20)
+PAUSES = 100
+KILLS = 20
 TAKES_OVER = "is now the primary"
 
 

@@ -15,10 +15,10 @@ from tests.process.cgroups import Cgroup
 from tests.process.harness import MIB, free_names, start_all, wait_serving, wait_until
 from twisted_kvs.simulation.world.redis_client import encode_command
 
-from .case import WorstCase, number_wanted
+from .case import WorstCase
 from .large_values import LARGEST, address_of, have_same_writes, outcome, redis, send
 
-MEMORY_BYTES = number_wanted("KVS_MEMORY_MIB", 256) * MIB
+MEMORY_BYTES = 256 * MIB
 SIZES = MIB, 4 * MIB, 8 * MIB, 16 * MIB
 CLIENTS = 40
 KEYS = [f"many:{number}" for number in range(100)]
