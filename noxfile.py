@@ -169,8 +169,9 @@ def image(session: nox.Session) -> None:
 
 
 @part("gate", "paired")
-def docs(session: nox.Session) -> None:
-    """Build the documentation as a site; a warning is an error."""
+def project(session: nox.Session) -> None:
+    """Run tests/project, and build the manual as a site; a warning is an error."""
+    trial(session, "tests.project")
     strict = ("-W", "--keep-going", "-n", "--fresh-env")
     session.run(TOOLS / "sphinx-build", *strict, "-c", "docs", ".", "build/site")
     session.log("the site begins at build/site/docs/index.html")

@@ -14,8 +14,8 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import Any, TypeAlias
 
-from tests.process.worst.site_load import Application
-from tests.process.worst.two_sites import AbsenceCase
+from tests.worst.site_load import Application
+from tests.worst.two_sites import AbsenceCase
 from twisted_kvs.eviction.evictor import SLICE_KEYS
 
 from .observing import cpu_s, median

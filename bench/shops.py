@@ -39,7 +39,7 @@ from typing import Any
 
 import msgspec
 
-from tests.links.fixed_route import FixedRoute
+from tests.support.links.fixed_route import FixedRoute
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.errors import KVSError, PeerUnreachable, error_of
 from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION

@@ -1,9 +1,10 @@
 """
-Tests, and the Hypothesis profiles: the only place where they are set.
+The folders select the tests: ``CONTRIBUTING.md`` says which command runs each.
 
-``default`` draws the same examples at every run, so that a change alone can make a test
-fail.  ``long`` draws five times as many, ``quick`` a few, ``soak`` new ones for hours:
-``HYPOTHESIS_PROFILE=soak python -m twisted.trial tests.core``.
+This is the only place that sets the Hypothesis profiles.
+``default`` draws the same examples at every run, so only a change can make a test
+fail.  ``long`` draws five times as many, and ``soak`` new ones for hours:
+``HYPOTHESIS_PROFILE=soak python -m twisted.trial tests.unit.core``.
 """
 
 from __future__ import annotations
@@ -12,13 +13,9 @@ import gc
 import os
 
 from hypothesis import HealthCheck, settings
-from twisted.trial.runner import TestLoader
 
-from .abandoned import ignore_abandoned_coroutines
-from .selection import load_package
+from tests.support.abandoned import ignore_abandoned_coroutines
 
-# Trial has no hook by which a package chooses its tests.
-TestLoader.loadPackage = load_package  # type: ignore[method-assign] # see above
 ignore_abandoned_coroutines()
 # With the usual thresholds, a tenth of the time goes into the collector.
 gc.set_threshold(10_000)
@@ -32,7 +29,6 @@ settings.register_profile(
     print_blob=True,
     suppress_health_check=[HealthCheck.too_slow],
 )
-settings.register_profile("quick", settings.get_profile("default"), max_examples=10)
 settings.register_profile("long", settings.get_profile("default"), max_examples=500)
 settings.register_profile(
     "soak",

@@ -9,7 +9,7 @@ OpenSSL also skips what it does not recognize.  An operator appends a new CA to
 the old CA; that shows weeks later, when the certificates change.  So ``read_bundle``
 accounts for each part of a file of CAs.  Nodes, shops and ``kvs link`` all use it.
 
-The case is ``test_a_part_that_cannot_be_read_is_named`` in ``tests/test_pem.py``.
+The case is ``test_a_part_that_cannot_be_read_is_named`` in ``test_pem.py``.
 """
 
 from __future__ import annotations

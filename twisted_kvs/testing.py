@@ -14,7 +14,7 @@ polls the nodes in two stages.  First they must have noticed which nodes they re
 Then the writes that are in transit at that moment must arrive.  Later writes are not
 awaited, so an application may go on writing meanwhile.
 
-Tests: ``tests/process/test_testing.py``.  The guide is ``docs/guide/testing.md``.
+Tests: ``tests/limits/test_testing.py``.  The guide is ``docs/guide/testing.md``.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 """
-Django with sessions, a cache and Celery, for ``tests/apps/test_move_page.py``.
+Django with sessions, a cache and Celery, for ``tests/failover/test_move_page.py``.
 
 The arguments are a role and the URL of a Redis.  A process prints ``ready`` when it is
 loaded, and begins at the first line of its input.

@@ -14,13 +14,13 @@ from http.client import HTTPSConnection
 from pathlib import Path
 
 from tests.apps.programs import TASKS
-from tests.pages import PROJECT
 from tests.process.harness import (
     NodesCase,
     clean_environment,
     free_names,
     wait_until,
 )
+from tests.support.sources import PROJECT
 
 KVS = Path(sys.executable).with_name("kvs")
 PATIENCE_S = 120.0

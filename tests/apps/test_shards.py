@@ -12,7 +12,7 @@ from tests.process.harness import clean_environment, free_names, start_all, wait
 from tests.process.machines import RealMachinesCase, redis_port, wait_ready
 from tests.process.redis_families import FIELD_TTL_COMMANDS
 from tests.process.redis_servers import IN_MEMORY, Address, RedisServersCase, converse
-from tests.resp.foreign_keys import FOREIGN, NEIGHBOUR, OWN, foreign_calls
+from tests.support.resp.foreign_keys import FOREIGN, NEIGHBOUR, OWN, foreign_calls
 
 from .programs import HERE, PROGRAM_S
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from tests.groups.machines import key_in
 from tests.process.asking import leave_unread
 from tests.process.harness import wait_until
+from tests.support.groups.machines import key_in
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.auth.client_tokens import encode_token
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from tests.groups.machines import key_in
 from tests.process.asking import put
 from tests.process.harness import free_names, patiently
 from tests.process.machines import wait_ready
+from tests.support.groups.machines import key_in
 
 from .case import BrowserCase
 

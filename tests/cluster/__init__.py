@@ -1,1 +1,1 @@
-"""Tests of ``twisted_kvs.cluster``, in simulated clusters."""
+"""Quick tests of whole clusters in memory, with the convergence properties."""

@@ -7,7 +7,7 @@ import random
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from tests.pages import Commands, paste
+from tests.support.pages import Commands, paste
 
 from .docker import IMAGE, OURS, PREFIX, discard, is_mine
 from .harness import ContainerCase

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.pages import pages_with
+from tests.support.pages import pages_with
 
 from .page_case import README, PageCase
 

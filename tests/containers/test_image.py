@@ -11,10 +11,10 @@ from pathlib import Path
 
 import trustme
 
-from tests.certificates import write_certificate
 from tests.process.asking import HTTPS, put
 from tests.process.balancing import is_ready
 from tests.process.harness import START_S, STOP_S, wait_until
+from tests.support.certificates import write_certificate
 from twisted_kvs.service.pid1 import EXIT_STATUS
 
 from .docker import DockerFailed, docker

@@ -5,8 +5,9 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from tests.pages import PROJECT, Commands, paste, read_commands
 from tests.process.harness import clean_environment, free_names
+from tests.support.pages import Commands, paste, read_commands
+from tests.support.sources import PROJECT
 
 from .docker import IMAGE, OURS, PREFIX
 from .harness import ContainerCase

@@ -12,11 +12,11 @@ from unittest import SkipTest
 
 import trustme
 
-from tests.certificates import write_certificate
 from tests.process import asking
 from tests.process.asking import Answer
 from tests.process.harness import NodeProcess, NodesCase, start_all, wait_until
 from tests.process.yardstick import Yardstick
+from tests.support.certificates import write_certificate
 from twisted_kvs.core.auth.access_tokens import RIGHTS, AccessToken
 from twisted_kvs.core.auth.client_tokens import encode_token
 from twisted_kvs.core.settings import Settings

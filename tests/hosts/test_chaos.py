@@ -22,7 +22,6 @@ from tempfile import gettempdir
 
 import apsw
 
-from tests.hosts.fault_injector import FaultInjector, draw_plan
 from tests.process.harness import POLL_S
 from tests.process.yardstick import Stall
 from twisted_kvs.simulation.model.oracle import joined
@@ -30,6 +29,7 @@ from twisted_kvs.storage.sqlite.tables.record import read_meta
 
 from .checks import SETTLES_S, Figures, check_file
 from .clients import Client, Request, ask
+from .fault_injector import FaultInjector, draw_plan
 from .history import Agreed, Began, Done, Generations, History, Late, Phase
 from .host_case import HostCase
 

@@ -8,7 +8,8 @@ from pathlib import Path
 
 from twisted.trial.unittest import FailTest
 
-from tests.pages import PROJECT, paste, read_commands
+from tests.support.pages import paste, read_commands
+from tests.support.sources import PROJECT
 
 from .case import CHART, KubernetesCase
 

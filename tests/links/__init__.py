@@ -1,1 +1,1 @@
-"""Tests of the links between a shop and its head office."""
+"""Links between real nodes; ``.ci/run links`` runs them."""

@@ -18,7 +18,7 @@ import re
 from fractions import Fraction
 from pkgutil import resolve_name
 
-from tests.pages import PROJECT
+from tests.support.sources import PROJECT
 from twisted_kvs.core.settings import Settings
 
 from .python_reference import PACKAGE, describe, describe_aliases

@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.selectreactor import SelectReactor
 from twisted.python.failure import Failure
 
-from tests.client import promises
+from tests.support.client import promises
 from twisted_kvs.client import AsyncClient, Client, TwistedClient
 
 from .harness import ProcessCase, wait_serving

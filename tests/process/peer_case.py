@@ -13,9 +13,9 @@ from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 from twisted.trial.unittest import TestCase
 
-from tests.certificates import write_certificate
-from tests.peers.peer_case import KEY, FakeNode
 from tests.process.timing import PATIENCE_S
+from tests.support.certificates import write_certificate
+from tests.support.peers.peer_case import KEY, FakeNode
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.codec import Codec
 from twisted_kvs.core.settings import Settings

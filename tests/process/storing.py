@@ -19,7 +19,14 @@ from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.interfaces import IReactorFromThreads
 from twisted.python.failure import Failure
 
-from tests.storage.commits import NAME, Commits, dots, fence_of, tombstone, version
+from tests.support.storage.commits import (
+    NAME,
+    Commits,
+    dots,
+    fence_of,
+    tombstone,
+    version,
+)
 from twisted_kvs.core.causality import Actor, Name, make_actor
 from twisted_kvs.core.replica.state import Commit, CommitResult
 from twisted_kvs.core.versions import Version

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing
 from pathlib import Path
 
-from tests.storage.commits import NAME, Commits, dots, hash_of, listed
+from tests.support.storage.commits import NAME, Commits, dots, hash_of, listed
 from twisted_kvs.core.causality import VersionVector
 from twisted_kvs.core.replica.state import ReplicaState
 from twisted_kvs.core.versions import SEAL_TS, Version

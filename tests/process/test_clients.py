@@ -12,7 +12,7 @@ from threading import Thread
 
 import trustme
 
-from tests.client.promises import Kind
+from tests.support.client.promises import Kind
 from twisted_kvs.client import Client, NoNodeReached
 
 from . import clients

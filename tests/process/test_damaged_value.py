@@ -6,7 +6,7 @@ import json
 import shutil
 from pathlib import Path
 
-from tests.resp.libraries import library
+from tests.support.resp.libraries import library
 from twisted_kvs.client import Client, KVSError, backup
 
 from . import harness

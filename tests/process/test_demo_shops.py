@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import trustme
 
-from tests.certificates import write_certificate
+from tests.support.certificates import write_certificate
 
 from .asking import HTTPS, ask, get, put
 from .demo import PORTS, DemoProcess, free_port

@@ -10,7 +10,8 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.pages import PROJECT, Commands, pages_with, paste
+from tests.support.pages import Commands, pages_with, paste
+from tests.support.sources import PROJECT
 
 from .demo import DemoProcess, free_port
 from .harness import ProcessCase, clean_environment

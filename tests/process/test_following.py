@@ -10,7 +10,7 @@ import time
 from threading import Event, Thread
 from typing import Any
 
-from tests.resp.libraries import library
+from tests.support.resp.libraries import library
 
 from .following_case import READY, FollowingCase, url
 from .harness import MIB, free_names, start_all, wait_until

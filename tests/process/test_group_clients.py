@@ -5,8 +5,8 @@ from __future__ import annotations
 from functools import partial
 from itertools import count
 
-from tests.client.promises import Kind
-from tests.groups.machines import key_in
+from tests.support.client.promises import Kind
+from tests.support.groups.machines import key_in
 
 from . import clients
 from .harness import wait_until

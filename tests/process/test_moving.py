@@ -12,8 +12,8 @@ from threading import Event, Thread
 
 import trustme
 
-from tests.certificates import write_certificate
-from tests.transfer.foreign_exports import EXPORTS
+from tests.support.certificates import write_certificate
+from tests.support.transfer.foreign_exports import EXPORTS
 from twisted_kvs.client import Client
 
 from .commands import CommandCase

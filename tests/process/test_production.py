@@ -6,8 +6,9 @@ import re
 import sys
 from pathlib import Path
 
-from tests import pages
-from tests.pages import PROJECT, Commands, pages_with, paste, read_commands
+from tests.support import pages
+from tests.support.pages import Commands, pages_with, paste, read_commands
+from tests.support.sources import PROJECT
 
 from .harness import FAULTS, ProcessCase, clean_environment
 from .production_page import changes_for_this_machine

@@ -7,7 +7,8 @@ import subprocess
 import sys
 from collections.abc import Sequence
 
-from tests.pages import MARK_OR_BLOCK, PROJECT
+from tests.support.pages import MARK_OR_BLOCK
+from tests.support.sources import PROJECT
 from twisted_kvs.client import Client
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Actor

@@ -9,7 +9,8 @@ import signal
 import subprocess
 import sys
 
-from tests.pages import MARK_OR_BLOCK, PROJECT
+from tests.support.pages import MARK_OR_BLOCK
+from tests.support.sources import PROJECT
 
 from .harness import ProcessCase, wait_until
 from .pids import descendants, end, is_gone

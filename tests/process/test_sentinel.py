@@ -10,7 +10,7 @@ import time
 
 import trustme
 
-from tests.certificates import write_certificate
+from tests.support.certificates import write_certificate
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.auth.client_tokens import encode_token
 

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import trustme
 
-from tests.certificates import EXPIRED, write_certificate
+from tests.support.certificates import EXPIRED, write_certificate
 from twisted_kvs.client import Client, KVSError, backup
 
 from .asking import HTTPS, ask, delete, get, put, scrape

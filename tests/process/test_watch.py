@@ -6,11 +6,11 @@ import selectors
 import socket
 from collections.abc import Iterable
 
+from tests.worst.crowd import connect, resident_bytes
 from twisted_kvs.client import Changes, Client, Value
 
 from .asking import scrape
 from .harness import ProcessCase, free_names, wait_until
-from .worst.crowd import connect, resident_bytes
 
 KEYS = 25_000
 WRITES = 100_000

@@ -29,12 +29,12 @@ import msgspec
 from click.testing import CliRunner
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.client.memory import PORT, MemoryClient, World
 from tests.manual.marks import documented_names
-from tests.pages import PROJECT
-from tests.resp.redis_case import OneNodeCase
-from tests.web.fakes import RawClient
-from tests.web.metrics_case import MetricsCase
+from tests.support.client.memory import PORT, MemoryClient, World
+from tests.support.resp.redis_case import OneNodeCase
+from tests.support.sources import PROJECT
+from tests.support.web.fakes import RawClient
+from tests.support.web.metrics_case import MetricsCase
 from twisted_kvs.cli import client_options
 from twisted_kvs.cli.main import main
 from twisted_kvs.client import Client

@@ -6,7 +6,7 @@ Lets a continuous copy outlast a reset of the change feed.
 cannot discard its copy, because the target may have other keys, too.  So the follower
 remembers the names that it has passed on, and says instead that ``a`` is deleted.
 
-``backup.follow`` uses this; ``tests/client/test_copied_keys.py`` plays the case.
+``backup.follow`` uses this; ``client/test_copied_keys.py`` plays the case.
 """
 
 from __future__ import annotations

@@ -25,7 +25,7 @@ calls ``late_for_trim``, and ``LSET`` calls ``element_as_read``.  Both look for 
 that the read has not seen, and whose writer lacked a change that the read has seen.
 Without concurrent writes there are none, so both commands then work as in Redis.
 
-The example is ``test_on_either_side`` in ``tests/resp/test_late_elements.py``.
+The example is ``test_on_either_side`` in ``resp/test_late_elements.py``.
 All cases: ``docs/internals/protocol/queues.md``.
 
 Rules: R34, garbage collection in CRDTs; R49, late elements.

@@ -19,7 +19,7 @@ At the source, ``requests/store_reads/queries.py`` calls ``changed_pages`` for t
 change feed.  At the copy, ``links/ends/updates.py`` sends ``KVS.PATCH``, which runs
 ``patch``.
 
-``test_each_kind_of_change`` in ``tests/links/test_patches.py`` plays such changes on a
+``test_each_kind_of_change`` in ``links/test_patches.py`` plays such changes on a
 hash of 3,000 fields.  The rule for the feed: ``docs/internals/protocol/requests.md``.
 
 Rules: R26, feed; R47, pages; R63, TTLs of fields.

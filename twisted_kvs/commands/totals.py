@@ -15,7 +15,7 @@ the union.  Any other value or item stays as it is, and counts as a conflict if 
 differs from the earlier one.
 
 ``links/ends/totals.py`` sends ``KVS.ADDEARLIER``.  The cases are in
-``tests/links/test_choices.py``.
+``links/test_choices.py``.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ is an immutable list of blocks.  A change makes a new list, which shares all blo
 it does not touch.  The stored value is built only when it is needed.
 
 ``commands/families/substrings.py`` makes the changes.  The case is
-``test_a_pipeline_encodes_once`` in ``tests/resp/test_bits.py``.
+``test_a_pipeline_encodes_once`` in ``resp/test_bits.py``.
 """
 
 from __future__ import annotations

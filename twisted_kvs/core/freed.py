@@ -24,8 +24,8 @@ number.  So ``may_free`` excludes numbers and other values whose content a join 
 ``free_expired`` in ``core/replica/operations/eviction.py`` calls ``may_free`` and
 ``pack_freed``, when ``AbsenceCompaction`` runs without the absent members.
 
-``test_merges_as_after_a_short_partition`` in ``tests/protocol/test_absent_versions.py``
-plays the case, and ``test_concurrent_renewals`` in ``tests/core/test_freed.py`` the
+``test_merges_as_after_a_short_partition`` in ``protocol/test_absent_versions.py``
+plays the case, and ``test_concurrent_renewals`` in ``core/test_freed.py`` the
 renewal.  See ``docs/internals/protocol/eviction.md``.
 
 Rule: R46, absent members.

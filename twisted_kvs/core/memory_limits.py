@@ -14,7 +14,7 @@ No limit here changes which messages of peers are valid.  A node that lacks the 
 a push or a preloaded value gets the write by a pull, whose parts are small.
 
 ``service/memory_size.py`` finds the memory, and ``Settings`` carries the limits.
-``tests/process/worst/test_small_memory.py`` loads real nodes with the least memory.
+``tests/worst/test_small_memory.py`` loads real nodes with the least memory.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ but has not written yet.  Short replies always pass.
 
 ``commands/steps.py``, the ``Meter`` and ``requests/from_peers/forwarded.py`` call
 ``check``.  The ports ask ``is_overrun`` for replies that another node has made.
-``test_slow_readers`` in ``tests/process/worst/test_small_memory.py`` plays the case.
+``test_slow_readers`` in ``tests/worst/test_small_memory.py`` plays the case.
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ again.  Code that needs it calls ``LongValues.load``.  ``Unread`` is no ``bytes`
 mypy finds the code that forgets to.  Only ``==`` escapes it: an ``Unread`` equals
 nothing but itself.
 
-``test_catch_up`` in ``tests/protocol/test_loaded_bytes.py`` plays the case with values
+``test_catch_up`` in ``protocol/test_loaded_bytes.py`` plays the case with values
 of 15 kB.  See ``docs/internals/protocol/replication.md``.
 
 Rule: R64, bounded transactions.

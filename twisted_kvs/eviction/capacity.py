@@ -22,7 +22,7 @@ shortage: they would be lost in vain.
 module also warns of members that have another cap or policy.
 
 The tests are ``test_a_cache_evicts`` and ``test_no_eviction_in_vain`` in
-``tests/protocol/test_full_disks.py``.  See ``docs/internals/protocol/replication.md``
+``protocol/test_full_disks.py``.  See ``docs/internals/protocol/replication.md``
 for full disks.
 
 Rules: R6, knowledge, applied and durable; R45, eviction.

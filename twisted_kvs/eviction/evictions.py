@@ -22,7 +22,7 @@ A client's own ``DEL`` of an evicted key still wins against the other side, alth
 finds no value here (``requests/write/deletes.py``).
 
 The tests are ``test_concurrent_write_wins`` and ``test_delete_after_eviction`` in
-``tests/eviction/test_replicas.py``.  All cases:
+``eviction/test_replicas.py``.  All cases:
 ``docs/internals/protocol/eviction.md``.
 
 Rules: R45, eviction; R46, absent members.

@@ -22,7 +22,7 @@ A long list or a large collection keeps its elements in rows, internal keys of t
 own.  Rows are never chosen; ``RowSweeper`` removes them once their key is gone.
 
 The example is ``test_each_policy_keeps_the_cap`` in
-``tests/eviction/test_policies.py``.  All cases:
+``eviction/test_policies.py``.  All cases:
 ``docs/internals/protocol/eviction.md``.
 
 Rules: R42, sequences and rows; R45, eviction; R46, absent members; R47, pages.

@@ -17,7 +17,7 @@ the node's time; until one ends, the last count decides.
 
 ``OwnerWrites.claim`` calls ``check`` for each write with a quota, and ``note`` if
 the write is admitted.  The tests are ``test_keys_wait_until_the_quota_is_raised``
-and ``test_expired_keys_free_room`` in ``tests/links/test_quota.py``.
+and ``test_expired_keys_free_room`` in ``links/test_quota.py``.
 
 Rule: R45, eviction.
 """

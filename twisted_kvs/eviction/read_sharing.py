@@ -21,7 +21,7 @@ while the reads of that replica are on their way.  ``renewals.py`` protects the 
 that are read during the partition itself.
 
 The tests are ``test_reads_elsewhere`` and ``test_restart`` in
-``tests/eviction/test_replicas.py``.  All cases:
+``eviction/test_replicas.py``.  All cases:
 ``docs/internals/protocol/eviction.md``.
 
 Rule: R45, eviction.

@@ -14,7 +14,7 @@ bytes, and sales go on.  Such writes also stop before others when the disk fills
 
 ``OwnerWrites`` calls ``claim`` for each such write, and ``left`` when the owner asks
 how much it may write.  The tests are ``test_a_flood_leaves_a_tenth`` and
-``test_a_full_cache_takes_its_prices`` in ``tests/links/test_room.py``.
+``test_a_full_cache_takes_its_prices`` in ``links/test_room.py``.
 
 Rule: R45, eviction.
 """

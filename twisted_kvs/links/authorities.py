@@ -9,7 +9,7 @@ So ``kvs link`` refuses such a file, and a shop that gets one anyway says so.  T
 still trusts the rest of the file: a refusal could only cut it off sooner.
 
 ``FleetCommands`` and ``cli/link_options.py`` call ``check_ca``, and ``RemoteOffice``
-calls ``why_unusable``.  The cases are in ``tests/links/test_authorities.py``.
+calls ``why_unusable``.  The cases are in ``links/test_authorities.py``.
 """
 
 from __future__ import annotations

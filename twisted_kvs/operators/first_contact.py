@@ -21,7 +21,7 @@ Invariants, which keep a cluster available:
 * The node answers requests meanwhile.
 
 ``Node.why_not_ready`` calls ``check``.  The rolling update is ``test_three_replicas``
-in ``tests/protocol/test_new_addresses.py``.
+in ``protocol/test_new_addresses.py``.
 
 Rule: R15, roles.
 """

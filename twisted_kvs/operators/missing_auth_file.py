@@ -13,7 +13,7 @@ one restart after the other.  So a peer that this node has known without the fil
 only after an hour.
 
 ``Node.obstacle`` and both ports read ``refusal``.  The cases are in
-``tests/operators/test_missing_auth_file.py``.
+``operators/test_missing_auth_file.py``.
 """
 
 from __future__ import annotations

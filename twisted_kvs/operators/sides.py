@@ -19,7 +19,7 @@ A balancer learns the rank from ``web/operators/health_api.py``, and the Python 
 from ``web/port/connections.py``.  Redis clients compare no ranks, so
 ``resp/topology/fallback.py`` sends them away to look.
 
-The cases are in ``tests/operators/test_sides.py``.
+The cases are in ``operators/test_sides.py``.
 
 Rules: R23, the primary; R39, sites.
 """

@@ -32,7 +32,7 @@ The module also decides when a replica that has become a proxy deletes its data:
 ``mark_if_stale``.
 
 The cases are ``test_h15_an_empty_node_answers_with_the_clusters_data`` and
-``test_h15_who_reaches_nobody_says_so`` in ``tests/protocol/test_catching_up.py``.  All
+``test_h15_who_reaches_nobody_says_so`` in ``protocol/test_catching_up.py``.  All
 cases: ``docs/internals/protocol/membership.md``.
 
 Rules: R15, roles; R28, lost writes; R40, round trips; R55, early answers.

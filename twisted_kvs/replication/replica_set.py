@@ -31,7 +31,7 @@ staleness with ``has_all_until``.
 
 The case is ``test_h17_a_digest_is_no_report``, and the check is
 ``test_h17_a_node_takes_for_a_report_only_what_it_has``, both in
-``tests/protocol/test_compaction.py``.  All cases:
+``protocol/test_compaction.py``.  All cases:
 ``docs/internals/protocol/compaction.md``.
 
 Rules: R12, stable; R25, staleness; R34, garbage collection in CRDTs;

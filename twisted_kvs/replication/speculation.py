@@ -26,7 +26,7 @@ whose commit has failed which replicas have the writes all the same.
 on disk while another still commits it.
 
 The cases are ``test_two_disks_at_once`` and ``test_a_late_push`` in
-``tests/protocol/test_speculation.py``.  All cases:
+``protocol/test_speculation.py``.  All cases:
 ``docs/internals/protocol/replication.md``.
 
 Rules: R8, eager push; R38, failover and handover.

@@ -14,7 +14,7 @@ only the time that is lost for lack of a primary, and each request gets what is 
 
 ``StepRunner.run`` begins the budget of a command; a request without steps begins its
 own.  ``RoutingPolicy`` charges the failed tries.  The case is
-``test_one_wait_for_a_primary`` in ``tests/protocol/test_time_limits.py``.
+``test_one_wait_for_a_primary`` in ``protocol/test_time_limits.py``.
 
 Rule: R58, a busy or silent primary.
 """

@@ -21,7 +21,7 @@ The parts in ``session/`` send ``payload`` with each request, and pass the resul
 ``learn_result`` or ``learn_direct``.  ``Door`` calls ``advance`` before it lets a
 ``GET`` read the store without a request.
 
-The example is ``test_session`` in ``tests/resp/test_direct_reads.py``.
+The example is ``test_session`` in ``resp/test_direct_reads.py``.
 ``docs/internals/protocol/requests.md`` says how a read waits for its payload.
 
 Rules: R14, read; R28, lost writes.

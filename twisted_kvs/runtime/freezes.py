@@ -14,7 +14,7 @@ has stood still, and it closes the connections of its clients as after a suspend
 The wall clocks of the peers would not do: they may jump.
 
 ``Messenger`` calls ``heard``, ``Forwarder`` calls ``late_after_ms``, and the ports add
-``total_s`` to their clock.  The cases are in ``tests/protocol/test_freezes.py``.
+``total_s`` to their clock.  The cases are in ``protocol/test_freezes.py``.
 
 Rule: R13, proxy.
 """

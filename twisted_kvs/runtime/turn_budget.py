@@ -20,7 +20,7 @@ A node's budget for commands is ``Runtime.turn``.  Code that runs commands, such
 ``RedisConnection``, ``WriteExecutor`` and ``LocalQueries``, asks it before each piece
 of work: by ``wait_for_time``, or by ``has_time`` and ``enqueue``.
 
-``test_one_script_a_turn`` in ``tests/resp/test_busy_node.py`` plays the case.  See
+``test_one_script_a_turn`` in ``resp/test_busy_node.py`` plays the case.  See
 ``docs/internals/protocol/redis-commands.md``.
 
 Rule: R60, the time budget of a turn.

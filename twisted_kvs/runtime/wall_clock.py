@@ -17,7 +17,7 @@ The bounds count from the monotonic clock.  So they hold in a partition, and a j
 this node's clock is corrected before any command sees it.
 
 ``Messenger`` calls ``heard`` for each header.  The cases are in
-``tests/protocol/test_wrong_clocks.py``.
+``protocol/test_wrong_clocks.py``.
 
 Rule: R27, expiry.
 """

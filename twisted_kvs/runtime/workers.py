@@ -5,7 +5,7 @@ Suppose that a bug makes compaction raise at each round.  If the round ended the
 node would also never redeliver a job or expire a field, and only compaction would be in
 the log.  So each worker's failure is logged with its name, and the others go on.
 
-``Node`` has the list of workers.  ``tests/test_node.py`` plays the case.
+``Node`` has the list of workers.  ``test_node.py`` plays the case.
 """
 
 from __future__ import annotations

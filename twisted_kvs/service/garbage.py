@@ -8,7 +8,7 @@ break each cycle by hand would miss some: Twisted's failures and transports are 
 them.
 
 ``tap.py`` calls ``look`` regularly, unless the node has plenty of memory.
-``test_many_writers`` in ``tests/process/worst/test_small_memory.py`` plays the case.
+``test_many_writers`` in ``tests/worst/test_small_memory.py`` plays the case.
 """
 
 from __future__ import annotations

@@ -31,7 +31,7 @@ Invariants:
 * If a node cannot start, its process ends with one line.
 * An exception in a gossip round does not stop gossip.
 
-``test_order`` in ``tests/service/test_lifecycle.py`` checks the order of a stop.  The
+``test_order`` in ``service/test_lifecycle.py`` checks the order of a stop.  The
 handover is in ``docs/internals/protocol/redis-commands.md``.
 
 Rule: R38, failover and handover.

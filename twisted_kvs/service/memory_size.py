@@ -9,7 +9,7 @@ slice.
 ``tap.py`` calls ``find_memory_bytes`` and ``fit_memory`` once, at the start.
 ``core/memory_limits.py`` derives the limits.
 
-Tests: ``tests/service/test_memory_size.py``.
+Tests: ``service/test_memory_size.py``.
 """
 
 from __future__ import annotations

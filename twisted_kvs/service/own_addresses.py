@@ -12,7 +12,7 @@ addresses, and asks ``refusal`` where each connection has arrived.
 Behind NAT, ``IPPORT`` is no address of the machine.  The node then cannot know which of
 its addresses is meant, and answers at all.
 
-The cases are in ``tests/service/test_own_addresses.py``.
+The cases are in ``service/test_own_addresses.py``.
 """
 
 from __future__ import annotations

@@ -27,7 +27,7 @@ node and then meet an older write from its journal.
 ``EarlyWrites``, and reports each commit and rollback.  In the names of this module,
 "logged" means appended to the journal.
 
-The example is ``test_full_disk`` in ``tests/resp/test_early_answers.py``; see also
+The example is ``test_full_disk`` in ``resp/test_early_answers.py``; see also
 ``test_kill`` and ``test_slow_disk``.  Details:
 ``docs/internals/protocol/early-answers.md``.
 

@@ -15,7 +15,7 @@ a power cut, a start reads the records from the beginning, and stops at the firs
 Invariant: when all early answers are committed, the journal is overwritten with zeros,
 so that it keeps no deleted value.
 
-``tests.storage.test_journal`` plays the cases.
+``tests.slow.storage.test_journal`` plays the cases.
 
 Rule: R55, early answers.
 """

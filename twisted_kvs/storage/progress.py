@@ -29,7 +29,7 @@ the machine has not restarted.
 
 ``Log`` and ``Journal`` write the file, and ``check_database`` compares it at a start.
 The cases are ``test_torn_commit`` and ``test_damaged_file`` in
-``tests/storage/sqlite/test_files.py``.  Details:
+``storage/sqlite/test_files.py``.  Details:
 ``docs/internals/protocol/replication.md``.
 """
 

@@ -15,7 +15,7 @@ already, and its beginning would then put older pages over newer ones.  So a res
 reads the store with and without the WAL, checks all rows, and takes the better result.
 
 ``kvs rescue`` calls this on the directory of a stopped node.
-``tests.storage.test_rescue`` plays the cases.
+``tests.unit.storage.test_rescue`` plays the cases.
 
 Rules: R55, early answers; R62, the log.
 """

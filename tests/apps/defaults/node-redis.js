@@ -1,4 +1,4 @@
-// node-redis with no option set; tests/apps/test_defaults.py says how it runs.
+// node-redis with no option set; tests/failover/test_defaults.py says how it runs.
 const { readFileSync } = require("node:fs");
 const { createInterface } = require("node:readline");
 const { createClient } = require("redis");

@@ -1,5 +1,5 @@
 <?php
-// phpredis with no option set; tests/apps/test_defaults.py says how it runs.
+// phpredis with no option set; tests/failover/test_defaults.py says how it runs.
 
 // RedisSentinel has no argument for a CA, but OpenSSL reads this variable.
 putenv('SSL_CERT_FILE=' . getenv('KVS_CA'));

@@ -1,4 +1,4 @@
-"""redis-py with no option set; tests/apps/test_defaults.py says how it runs."""
+"""redis-py with no option set; tests/failover/test_defaults.py says how it runs."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-# redis-rb with no option set; tests/apps/test_defaults.py says how it runs.
+# redis-rb with no option set; tests/failover/test_defaults.py says how it runs.
 require "json"
 require "redis"
 

@@ -6,7 +6,7 @@ A running node keeps its old certificate for such a shop
 the new files, and a node that starts has no old certificate.  It cannot refuse either,
 or head office would be down.  So ``kvs init`` asks head office first.
 
-The case is ``test_an_offline_shop`` in ``tests/process/links/test_new_ca.py``.
+The case is ``test_an_offline_shop`` in ``tests/links/test_new_ca.py``.
 """
 
 from __future__ import annotations

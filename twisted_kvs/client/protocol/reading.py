@@ -13,7 +13,7 @@ key is unchanged: a busy queue never is.  So the second try reads the value with
 command.  If it is too large for that, its pages only need the same kind.
 
 ``calls``, ``listing`` and ``watching`` complete their values here.
-``tests.client.test_whole_values`` plays the case.
+``tests.slow.client.test_whole_values`` plays the case.
 """
 
 from __future__ import annotations

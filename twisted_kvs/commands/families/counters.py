@@ -18,7 +18,7 @@ No two nodes return the same number, and the numbers of each node grow.  ``incr`
 ``hincrby`` ask ``Access.id_offset`` for the remainder.  Other keys, decrements and
 decimal increments count as in Redis.  ``commands/table.py`` lists the commands.
 
-The example is ``test_connected_cut_and_healed`` in ``tests/resp/test_site_keys.py``.
+The example is ``test_connected_cut_and_healed`` in ``resp/test_site_keys.py``.
 All cases: ``docs/internals/protocol/sites.md``.
 
 Rule: R48, ordered keys and ids.

@@ -21,7 +21,7 @@ Other checks depend on what a command turns out to do.  ``Keyspace.finish`` call
 ``check_room``, a change of a TTL calls ``check_renewal``, and a command that must not
 run twice calls ``check_first_run``.
 
-The example is in ``test_scripts_and_transactions`` in ``tests/resp/test_site_keys.py``.
+The example is in ``test_scripts_and_transactions`` in ``resp/test_site_keys.py``.
 The rule for ordered keys: ``docs/internals/protocol/sites.md``.
 
 Rules: R31, renewals; R33, changes of CRDTs; R45, eviction; R48, ordered keys and ids;

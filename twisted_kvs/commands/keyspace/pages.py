@@ -24,7 +24,7 @@ While a large summary is being built, they raise ``NotReady``, and are sent agai
 ``Keyspace`` opens a ``PagedItems`` to read such a value, and a ``PagedDraft`` to change
 it.  When the step (a command, transaction or script) ends, it calls ``finish``.
 
-The example is ``test_change_is_small`` in ``tests/resp/test_pages.py``.
+The example is ``test_change_is_small`` in ``resp/test_pages.py``.
 All cases: ``docs/internals/protocol/pages.md``.
 
 Rules: R31, renewals; R36, pub/sub and keyspace notifications; R47, pages;

@@ -26,7 +26,7 @@ command, transaction or script (the step) ends.  ``requests/queues/confirmations
 deletes receipts, and ``requests/queues/redelivery.py`` undoes the pops of the others.
 
 The example is part of ``test_the_node_of_a_worker_dies`` in
-``tests/resp/test_queues.py``.  All cases: ``docs/internals/protocol/queues.md``.
+``resp/test_queues.py``.  All cases: ``docs/internals/protocol/queues.md``.
 
 Rules: R43, pops; R44, blocked clients.
 """

@@ -25,7 +25,7 @@ second try would spare nothing.  So each request changes the records through its
 ``run_steps`` calls ``begin_step`` and ``end_step`` around each command or transaction.
 
 The cases are ``test_a_failover``, ``test_another_node`` and ``test_full_disks`` in
-``tests/resp/test_late_elements.py``.  All cases: ``docs/internals/protocol/queues.md``.
+``resp/test_late_elements.py``.  All cases: ``docs/internals/protocol/queues.md``.
 
 Rule: R49, late elements.
 """

@@ -14,7 +14,7 @@ Clients whose tokens have different prefixes do not share variables, since these
 hold the values of keys.
 
 ``Scripts`` reads and buffers the texts.  The cases are in
-``tests/resp/test_variables.py``.
+``resp/test_variables.py``.
 
 Rule: R61, functions.
 """

@@ -24,7 +24,7 @@ A command raises ``WouldBlock``, and ``steps.py`` then calls ``enter``.  It call
 ``requests/queues/blocked_pops.py`` owns the room, and sends the outcomes
 (``take_served``) to the clients' nodes.
 
-The cases are ``test_order`` and ``test_a_failover`` in ``tests/resp/test_queues.py``.
+The cases are ``test_order`` and ``test_a_failover`` in ``resp/test_queues.py``.
 All cases: ``docs/internals/protocol/queues.md``.
 
 Rule: R44, blocked clients.

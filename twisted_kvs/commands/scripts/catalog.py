@@ -19,7 +19,7 @@ record wins.  After the heal, all nodes have ``left`` and ``right``, and none ha
 ``FUNCTION LOAD`` and ``DELETE`` call ``change``.  ``groups/catalogs.py`` then sends the
 records to the other groups, which run ``merge``.
 
-The example is part of ``test_partition`` in ``tests/resp/test_functions.py``.
+The example is part of ``test_partition`` in ``resp/test_functions.py``.
 All cases: ``docs/internals/protocol/redis-commands.md``.
 
 Rule: R61, functions.

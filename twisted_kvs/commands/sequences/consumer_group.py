@@ -25,7 +25,7 @@ order of their keys, so it keeps pending entries in the order of their ids.
 ``XREADGROUP``, in ``families/consumer_groups.py``, calls ``undelivered``, ``advance``
 and ``put_pending``.  ``XACK`` calls ``drop_pending``.
 
-The example is ``test_a_partition`` in ``tests/resp/test_consumer_groups.py``.
+The example is ``test_a_partition`` in ``resp/test_consumer_groups.py``.
 All cases: ``docs/internals/protocol/queues.md``.
 
 Rule: R50, consumer groups.

@@ -7,7 +7,7 @@ refused, as is an unknown claim by the caller's type: it might restrict the toke
 A token has only one valid text.  An auth file revokes a token by the hash of its text,
 and PyJWT also accepts a signature with padding.  So the holder of a revoked token could
 append ``=`` to it, and go on.  ``test_a_revoked_token_has_no_other_text`` in
-``tests/core/auth/test_access_tokens.py`` tries that.
+``core/auth/test_access_tokens.py`` tries that.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ added and removed on whichever side of a partition.
 ``replicas``.
 
 ``test_a_removed_node_that_comes_with_its_old_view_learns_that_it_is_out`` in
-``tests/core/cluster/test_view.py`` plays the case.  All cases:
+``core/cluster/test_view.py`` plays the case.  All cases:
 ``docs/internals/protocol/membership.md``.
 
 Rules: R15, roles; R16, view; R29, protocol version; R48, ordered keys and ids.

@@ -22,8 +22,8 @@ inherit it, and a write drops it once every member has the eviction.
 * The merge in ``core/versions.py`` uses it in ``left_out_by_eviction``, if A has
   written the key and B has only renewed it.
 
-Case 1 is ``test_renewed_on_both_sides`` in ``tests/eviction/test_deferred_deletes.py``.
-``test_each_command`` in ``tests/eviction/test_deletes.py`` plays case 2 for each type.
+Case 1 is ``test_renewed_on_both_sides`` in ``eviction/test_deferred_deletes.py``.
+``test_each_command`` in ``eviction/test_deletes.py`` plays case 2 for each type.
 All cases: ``docs/internals/protocol/eviction.md``.
 
 Rule: R45, eviction.

@@ -7,7 +7,7 @@ ends with that write: a concurrent ``HSET`` of the field gives a value without a
 Expiry is not a removal.  A field may expire on one side of a partition while the other
 side renews it in time, with ``HEXPIRE`` or ``HPERSIST``.  A removal would undo that
 renewal.  So an expired cell stays intact, and the merge shows its field again.
-``test_expiry_is_no_removal`` in ``tests/protocol/test_field_ttls.py`` plays that.
+``test_expiry_is_no_removal`` in ``protocol/test_field_ttls.py`` plays that.
 
 ``join.py`` calls ``remove_overtaken``, ``join_ttls`` and ``stays_expired`` as it merges
 the cells of a field.  ``cells.py`` explains tags and shares.

@@ -30,7 +30,7 @@ that removes an item of its own drops its record: a script may keep that item in
 other run, and tell its client so.
 
 ``RequestPushes.record_put`` writes the records, and ``join_states`` calls
-``drop_repeated``.  The cases are in ``tests/protocol/test_repeated_puts.py``.
+``drop_repeated``.  The cases are in ``protocol/test_repeated_puts.py``.
 
 Rules: R22, repeated requests; R32, join.
 """

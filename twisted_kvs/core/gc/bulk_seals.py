@@ -25,7 +25,7 @@ node that has missed the 16 deletes refuses the push, and catches up by a full j
 ``Replica.compact`` writes a bulk seal for at least ``BULK_KEYS_MIN`` keys without
 siblings.  ``Replica._apply_bulk`` applies it, there and at each receiver.
 
-``BulkSealTests`` in ``tests/core/gc/test_bulk_seals.py`` plays the case.  See
+``BulkSealTests`` in ``core/gc/test_bulk_seals.py`` plays the case.  See
 ``docs/internals/protocol/compaction.md``.
 
 Rules: R9, delete; R20, retired actors; R29, protocol version.

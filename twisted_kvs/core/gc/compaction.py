@@ -27,7 +27,7 @@ stand for the seals of many keys; see ``bulk_seals.py``.
 
 ``Compactor`` calls ``stable`` for each pass over the store, every two seconds, and
 ``Replica.compact`` applies the three phases to each key.  ``TombstoneTests`` in
-``tests/protocol/test_compaction.py`` plays the case, without the late write.  All
+``protocol/test_compaction.py`` plays the case, without the late write.  All
 cases: ``docs/internals/protocol/compaction.md``.
 
 Rules: R9, delete; R11, forget pasts; R12, stable; R27, expiry; R28, lost writes;

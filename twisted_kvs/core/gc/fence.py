@@ -23,7 +23,7 @@ vector of the history that it has forgotten.  At the receiver, ``Staging`` creat
 ``Fence`` and adds the dots part by part.  Once all have come, the store hides and then
 deletes each version that the fence ``excludes``.
 
-``test_h11_zombies_go_and_own_writes_stay`` in ``tests/protocol/test_compaction.py``
+``test_h11_zombies_go_and_own_writes_stay`` in ``protocol/test_compaction.py``
 plays the case.  See ``docs/internals/protocol/compaction.md``.
 
 Rule: R10, floor and full join.

@@ -26,7 +26,7 @@ the result.  ``ClientTokens``, ``Messenger`` and ``StoredVectors`` have the vect
 payloads, messages and the store packed and unpacked.
 
 ``test_a_hundred_restarts_cost_no_more_than_two`` in
-``tests/replication/compaction/test_deletes.py`` plays the case.  See
+``replication/compaction/test_deletes.py`` plays the case.  See
 ``docs/internals/protocol/compaction.md``.
 
 Rule: R20, retired actors.

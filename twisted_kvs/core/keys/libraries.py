@@ -15,7 +15,7 @@ these two libraries name several keys under it, and a ``Signature`` recognizes t
 >>> BULL.find(["map:7:marker", "map:7:id"]) is None
 True
 
-The cases are in ``tests/resp/test_job_keys.py``.
+The cases are in ``resp/test_job_keys.py``.
 
 Rules: R48, ordered keys and ids; R53, majority keys.
 """

@@ -11,7 +11,7 @@ So the owner makes reservations, and each path asks the node's table of rules
 keys.  So each replica finds the same ones (``core/queries/owner_records.py``), also
 after a restart.  The owner's own writes say that they are its own (``OwnerOptions``).
 
-``links/linked_keys.py`` has the one owner.  ``tests/requests/test_kinds_of_keys.py``
+``links/linked_keys.py`` has the one owner.  ``requests/test_kinds_of_keys.py``
 tries each kind of key on each path.
 
 Rule: R45, eviction.

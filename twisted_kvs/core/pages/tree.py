@@ -25,7 +25,7 @@ Commands read through ``PagedItems``, a subclass of ``PageTree``.  ``page_of`` f
 name, and ``leaves`` walks the collection.  The summarizer, the row sweeper and
 ``operators/conflicts.py`` use a plain ``PageTree``.
 
-The case is ``test_a_member_is_away`` in ``tests/protocol/test_pages.py``.  All cases:
+The case is ``test_a_member_is_away`` in ``protocol/test_pages.py``.  All cases:
 ``docs/internals/protocol/pages.md``.
 
 Rules: R32, join; R46, absent members; R47, pages; R63, TTLs of fields.

@@ -29,7 +29,7 @@ the node shows.
 
 ``Watches`` in ``requests/feed/watching.py`` creates a ``Feed`` for a request, and calls
 ``read`` for each page.  ``test_page_may_show_more_than_its_checkpoint`` in
-``tests/core/queries/test_feed.py`` plays the case.  All cases:
+``core/queries/test_feed.py`` plays the case.  All cases:
 ``docs/internals/protocol/requests.md``.
 
 Rules: R15, roles; R26, feed; R28, lost writes; R35, databases and other keys;

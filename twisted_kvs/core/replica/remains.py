@@ -11,7 +11,7 @@ own, and keeps its *remains*: siblings of a few hundred bytes, whose replacement
 like that of the real ones.  Remains must never be shown or stored.
 
 ``LongValues.remains`` caches them, and ``requests/write/replaced_values.py`` prepares
-those of a batch.  ``tests.core.replica.test_remains`` compares both replacements.
+those of a batch.  ``tests.unit.core.replica.test_remains`` compares both replacements.
 
 Rules: R33, changes of CRDTs; R64, bounded transactions.
 """

@@ -11,7 +11,7 @@ So a Redis write is dated just after the values that it replaces.  But it follow
 timestamp from the future: one fast clock would decide the conflicts of a key for hours.
 
 ``Replica.put_together`` and ``LongBatch`` call ``above_replaced``.  The case is
-``test_as_with_right_clocks`` in ``tests/protocol/test_wrong_clocks.py``.
+``test_as_with_right_clocks`` in ``protocol/test_wrong_clocks.py``.
 
 Rule: R2, a write is one immutable version.
 """

@@ -23,7 +23,7 @@ commits fold the stage: they merge its versions into the ordinary ones.
 then ``Replica.finish_stage``.  ``LongBatch`` stores the writes of a very large
 transaction in the same way.
 
-The case is ``test_h02_a_part_claims_nothing`` in ``tests/protocol/test_deltas.py``.
+The case is ``test_h02_a_part_claims_nothing`` in ``protocol/test_deltas.py``.
 All cases: ``docs/internals/protocol/replication.md``.
 
 Rules: R6, knowledge, applied and durable; R7, a pull is one atomic delta;

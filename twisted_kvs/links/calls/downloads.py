@@ -21,7 +21,7 @@ several versions, and each node continues the one that it has.
 At head office, ``Office`` answers ``FetchPiece`` from ``LongAnswers``.  In the shop,
 ``Line.fetch_piece`` adds each piece to a ``Download``.  This module does no I/O.
 
-The case is ``test_each_node_has_another_checkpoint`` in ``tests/links/test_pieces.py``.
+The case is ``test_each_node_has_another_checkpoint`` in ``links/test_pieces.py``.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ complete has ``more_may_wait``.
 
 ``LinkReports`` calls ``count`` for the status, and for the answer to a link's report.
 The cases are ``test_during_a_cut`` and ``test_many_shops_share_a_scan`` in
-``tests/links/test_status.py``.
+``links/test_status.py``.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ would answer no other client.
 
 Instead, a shop hears of the request only when it gets a turn.  ``LinkReports.save``
 calls ``may_hear`` for each report.  ``test_shops_take_turns`` in
-``tests/links/test_reports.py`` plays this with twelve shops.
+``links/test_reports.py`` plays this with twelve shops.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ of keys and fields in its calls and answers, by the offset that the link measure
 (``shop/clocks.py``).  ``walks.py`` does the same for its digests.
 
 ``LocalEnd`` calls ``moved`` for each message.  The case is
-``test_whole_values_and_patches`` in ``tests/links/test_wrong_clocks.py``.
+``test_whole_values_and_patches`` in ``links/test_wrong_clocks.py``.
 """
 
 from __future__ import annotations

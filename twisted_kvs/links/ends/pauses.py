@@ -11,7 +11,7 @@ So each write of a call, except a mirror's fullest batch, has the condition that
 stay in the shop.
 
 ``LocalEnd`` calls ``unpaused`` for each call of a rule.  The case is
-``test_call_in_flight`` in ``tests/links/test_imports.py``.
+``test_call_in_flight`` in ``links/test_imports.py``.
 """
 
 from __future__ import annotations

@@ -29,7 +29,7 @@ back with ``RPUSH``, so two pops could lose such tasks, and ``b`` and ``c`` woul
 again.  So the source searches its list for the digests, and uses ``LREM``.
 
 ``dispatch.answer`` calls ``QueueEnd`` for the calls of ``links/shop/queues.py``.
-``test_an_element_pushed_past_a_batch`` in ``tests/links/test_queues.py`` plays such an
+``test_an_element_pushed_past_a_batch`` in ``links/test_queues.py`` plays such an
 ``RPUSH``.  See ``docs/reference/links.md#queues``.
 """
 

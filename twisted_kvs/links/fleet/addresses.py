@@ -23,7 +23,7 @@ Hearing is not enough: a firewall may block the new member.  So the removal of a
 goes by the addresses that the shop dials, and is refused if it would take the last one.
 
 ``Office`` calls ``route_for`` for each report.  ``kvs remove`` and ``update_view`` call
-``why_stranding``.  The cases are in ``tests/links/test_members.py``.  See
+``why_stranding``.  The cases are in ``links/test_members.py``.  See
 ``docs/reference/links.md#members``.
 """
 

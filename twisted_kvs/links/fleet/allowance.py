@@ -7,7 +7,7 @@ the shop's own link file lists the allowed prefixes.  With ``--allow stock:``, t
 runs a new ``push stock:a:``, and refuses ``push session:``.
 
 ``Follower`` calls ``refusal`` for each rule that head office sends.  The case is
-``test_push_needs_its_prefix`` in ``tests/links/test_fleet.py``.
+``test_push_needs_its_prefix`` in ``links/test_fleet.py``.
 """
 
 from __future__ import annotations

@@ -22,7 +22,7 @@ The record of a shop says up to which time it has these edits.  So an edit also 
 a shop that was revoked meanwhile, or that has first connected across a partition.
 
 ``fleet/changes.py`` applies the edits.  The case is ``test_shop_that_opens_later`` in
-``tests/links/test_common_setup.py``.  See ``docs/reference/links.md#changes``.
+``links/test_common_setup.py``.  See ``docs/reference/links.md#changes``.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ before a change, and saves only if that is unchanged.
 new setup.  It then runs ``Follower.rules``.  This module does no I/O.
 
 The cases are ``test_dropped_mirror_is_new_when_it_returns`` and
-``test_held_pull_leaves_the_keys_writable`` in ``tests/links/test_fleet.py``.  See
+``test_held_pull_leaves_the_keys_writable`` in ``links/test_fleet.py``.  See
 ``docs/reference/links.md#changes``.
 """
 

@@ -11,7 +11,7 @@ that if a rule has the name of its shop in it, as ``{shop}:price:`` has.
 
 ``fleet/changes.py`` calls ``overlaps`` at a shop's first contact and for ``kvs link
 set``, and refuses the newer rule.  The case is ``test_first_contact`` in
-``tests/links/test_registry.py``.
+``links/test_registry.py``.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ sign it, and they outlast a restore: without them no shop could reach head offic
 thief's rules do not match the signature, so head office takes none of them.
 
 ``fleet/changes.py`` calls ``new`` for each change, and ``proves`` for ``--keep shop``.
-The case is ``test_keeping_the_setup_of_a_shop`` in ``tests/links/test_registry.py``.
+The case is ``test_keeping_the_setup_of_a_shop`` in ``links/test_registry.py``.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ JSON text: commas, and opening brackets and braces.
 
 A mirrored JSON document may have millions of marks, too.  It is valid, and stays
 undecoded.  So the marks in the strings and raw values of a call do not count.
-``tests/links/test_call_limits.py`` has both kinds of call.
+``links/test_call_limits.py`` has both kinds of call.
 """
 
 from __future__ import annotations

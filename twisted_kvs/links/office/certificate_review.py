@@ -17,7 +17,7 @@ ends the wait.  It also ends when the old certificate expires, or the node resta
 since only the node's memory has the old key.
 
 ``NodeLinks`` calls ``run`` with each survey.  The case is
-``test_an_offline_shop_outlasts_all_steps`` in ``tests/links/test_new_certificates.py``.
+``test_an_offline_shop_outlasts_all_steps`` in ``links/test_new_certificates.py``.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ the record lacks, such as a dropped one, the shop can only settle the last batch
 out whether it has arrived, and remove it from its source.
 
 ``NodeLinks.answer_shop`` calls ``Office.answer`` for each ``POST /v1/link``.
-``test_each_call_needs_its_rule`` in ``tests/links/test_office.py`` tries the calls with
+``test_each_call_needs_its_rule`` in ``links/test_office.py`` tries the calls with
 each kind of rule.
 """
 

@@ -12,7 +12,7 @@ ends (``mirrors/checks.py``), which brings the price back.
 ``Link`` calls ``Clocks.look`` twice a second, and ``compare`` with each answer of head
 office to a report.  ``NodeLinks`` watches head office's own clock with ``Jumps``.
 
-The case is ``test_the_clock_jumps`` in ``tests/links/test_wrong_clocks.py``.
+The case is ``test_the_clock_jumps`` in ``links/test_wrong_clocks.py``.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ the next report, and both would say "live".  The end of a stream tells them at o
 (``office/presence.py``).  A rule that is held, paused or behind may have no stream
 either.  This module does no I/O.
 
-The case is ``test_a_shop_that_only_sends`` in ``tests/links/test_hang_ups.py``.
+The case is ``test_a_shop_that_only_sends`` in ``links/test_hang_ups.py``.
 """
 
 from __future__ import annotations

@@ -28,7 +28,7 @@ up to ``AWAY_S`` for such members.  If one takes longer, the batch can arrive tw
 shop's primary, and calls ``run`` again after each error.  This module does no I/O.
 
 The cases are ``test_a_late_batch`` and ``test_a_failover_of_the_target`` in
-``tests/links/test_queues.py``.  See ``docs/reference/links.md#queues``.
+``links/test_queues.py``.  See ``docs/reference/links.md#queues``.
 """
 
 from __future__ import annotations

@@ -27,7 +27,7 @@ an attacker.
 starts ``run``, which probes the ways that ``ways.py`` selects.  This module does no
 I/O.
 
-The case is ``test_copied_keys`` in ``tests/links/test_routes.py``.  See
+The case is ``test_copied_keys`` in ``links/test_routes.py``.  See
 ``docs/reference/links.md#addresses-and-ca``.
 """
 

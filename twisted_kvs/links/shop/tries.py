@@ -11,7 +11,7 @@ So a refusal stands until the rule has caught up, or has run for ``SETTLE_S``.  
 longer it stands, the longer the rule waits between its tries.
 
 ``Link`` calls ``begin``, ``fail`` and ``wait_s`` around each try of a rule.
-``test_tries_become_rare`` in ``tests/links/test_status.py`` plays the growing waits,
+``test_tries_become_rare`` in ``links/test_status.py`` plays the growing waits,
 with refused orders whose tries get no step further.
 """
 

@@ -17,7 +17,7 @@ cut off also probes the mixed ways: old addresses with the new CA, and new addre
 with the old CA.
 
 ``ProvingRouter`` calls ``to_probe`` and ``after_proof``.  The case is
-``test_new_ca_and_a_wrong_address`` in ``tests/links/test_routes.py``.
+``test_new_ca_and_a_wrong_address`` in ``links/test_routes.py``.
 """
 
 from __future__ import annotations

@@ -25,7 +25,7 @@ sender has only closed its snapshot, the node keeps the stage and asks for the r
 ``delta_sender.py`` is the other end.
 
 The case is ``test_h02_a_transfer_that_breaks_off_shows_nothing_of_itself`` in
-``tests/protocol/test_deltas.py``, and ``test_h02_a_part_claims_nothing`` shows the
+``protocol/test_deltas.py``, and ``test_h02_a_part_claims_nothing`` shows the
 wrong result.  All cases: ``docs/internals/protocol/replication.md``.
 
 Rules: R7, a pull is one atomic delta; R15, roles; R28, lost writes.

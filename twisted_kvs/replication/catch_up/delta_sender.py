@@ -25,7 +25,7 @@ part of a delta in memory.
 ``offer_pulled``, and its ``NextPart`` to ``next_part``.
 
 The case is ``test_a_removed_member_returns_with_old_data`` in
-``tests/replication/compaction/test_deletes.py``.  All cases:
+``replication/compaction/test_deletes.py``.  All cases:
 ``docs/internals/protocol/replication.md`` and
 ``docs/internals/protocol/compaction.md``.
 

@@ -23,7 +23,7 @@ and the view arrives with a message of that member.
 the reason why it is not ready.
 
 The cases are ``test_without_its_disk`` and ``test_an_empty_seed_is_not_enough`` in
-``tests/cluster/test_joins.py``.  All cases: ``docs/internals/protocol/membership.md``.
+``cluster/test_joins.py``.  All cases: ``docs/internals/protocol/membership.md``.
 
 Rule: R37, nodes that join by themselves.
 """

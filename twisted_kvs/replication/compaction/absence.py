@@ -26,7 +26,7 @@ this module removes only what no merge can need:
 ``Compactor`` finds that a dead member blocks compaction, and describes that as an
 ``Absence``.  ``CompactionPasses`` then calls ``slices`` at the end of each pass.
 
-The case is ``test_queue_leaves_nothing`` in ``tests/protocol/test_absences.py``.  With
+The case is ``test_queue_leaves_nothing`` in ``protocol/test_absences.py``.  With
 its limit of 2,000 bytes, fewer than 25 internal keys remain.  All cases:
 ``docs/internals/protocol/eviction.md``.
 

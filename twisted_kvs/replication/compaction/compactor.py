@@ -29,7 +29,7 @@ A member that is away blocks all this, on purpose: it must still learn what was 
 the store (``store_pass.py``) at most every two seconds.
 
 The case is ``test_h04_a_beaten_value_does_not_rise_again`` in
-``tests/protocol/test_compaction.py``.  All cases:
+``protocol/test_compaction.py``.  All cases:
 ``docs/internals/protocol/compaction.md``.
 
 Rules: R9, delete; R12, stable; R20, retired actors; R27, expiry; R28, lost writes;

@@ -33,7 +33,7 @@ moves the role away from a primary that keeps running:
 * If its disk stalls, it cannot pass on its last writes.  It leaves the order without
   them, as if it had crashed, but only if the successor shows that its own disk works.
 
-The case is ``test_large_transaction`` in ``tests/resp/test_handover.py``.  All cases:
+The case is ``test_large_transaction`` in ``resp/test_handover.py``.  All cases:
 ``docs/internals/protocol/redis-commands.md``.
 
 Rules: R23, the primary; R38, failover and handover; R39, sites.

@@ -21,7 +21,7 @@ Invariant: when a removal of a node that answers has succeeded, a replica that s
 all writes of that node.
 
 ``ViewRequests`` calls ``wait_for_removed``, and ``Handover`` calls ``pass_on``.  The
-case is ``test_both_replicas_are_removed`` in ``tests/protocol/test_last_copy.py``.  All
+case is ``test_both_replicas_are_removed`` in ``protocol/test_last_copy.py``.  All
 cases: ``docs/internals/protocol/membership.md``.
 
 Rule: R16, view.

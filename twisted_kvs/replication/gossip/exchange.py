@@ -28,7 +28,7 @@ Twice a second, ``rounds.py`` picks a random peer, and ``running.py`` calls
 ``Gossip.exchange_with``.  If a message is lost, a later round repairs the same gap.
 
 The case is ``test_one_exchange_repairs_both_nodes`` in
-``tests/replication/gossip/test_exchange.py``.  All cases:
+``replication/gossip/test_exchange.py``.  All cases:
 ``docs/internals/protocol/replication.md``.  Rule: R19, gossip.
 """
 

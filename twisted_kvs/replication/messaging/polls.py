@@ -18,7 +18,7 @@ delta is made, stored and resumed like any other, and all 100 keys appear at onc
 ``Pulls`` and ``DeltaReceiver`` send their requests through ``ask``, which connects as
 usual if it can.  At the undiallable member, ``GossipRoutes`` starts ``poll``.
 
-The case is ``test_it_arrives`` in ``tests/protocol/test_undiallable.py``.  All cases:
+The case is ``test_it_arrives`` in ``protocol/test_undiallable.py``.  All cases:
 ``docs/internals/protocol/requests.md``.
 
 Rules: R7, a pull is one atomic delta; R23, the primary.

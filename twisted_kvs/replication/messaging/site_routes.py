@@ -20,7 +20,7 @@ Neither measure is needed for safety: if one fails, more bytes cross the line.
 each round.
 
 The cases are ``test_once`` and ``test_traffic`` in
-``tests/replication/test_site_links.py``.  All cases:
+``replication/test_site_links.py``.  All cases:
 ``docs/internals/protocol/replication.md``.
 
 Rules: R12, stable; R41, links between sites.

@@ -19,7 +19,7 @@ instead would cost another round trip, although the missing write is about to ar
 ``PushReceiver`` calls ``in_causal_order`` for each push from another site, and pulls if
 the time limit passes.
 
-The case is ``test_writes_of_two_far_nodes`` in ``tests/protocol/test_sites.py``.  All
+The case is ``test_writes_of_two_far_nodes`` in ``protocol/test_sites.py``.  All
 cases: ``docs/internals/protocol/sites.md``.
 
 Rules: R21, batches; R39, sites; R52, long steps.

@@ -17,7 +17,7 @@ answer to a pull of the primary, that it will not give up for the next
 member has finished.  ``requests/freshness/finished_writes.py`` relies on that.
 
 ``PendingAcks`` calls ``wait``, and ``Pushes`` reports the answers of peers.  The cases
-are in ``tests/protocol/test_finished_writes.py``.
+are in ``protocol/test_finished_writes.py``.
 
 Rules: R3, write; R23, the primary.
 """

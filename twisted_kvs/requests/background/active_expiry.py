@@ -22,8 +22,8 @@ when every member has the first.
 in the store says which hashes, and which pages of large hashes, are due.  So nothing is
 lost by a restart or a failover.
 
-The tests are ``test_tracking`` in ``tests/resp/test_field_ttls.py``, and
-``test_expiry_is_no_removal`` in ``tests/protocol/test_field_ttls.py``.  All cases:
+The tests are ``test_tracking`` in ``resp/test_field_ttls.py``, and
+``test_expiry_is_no_removal`` in ``protocol/test_field_ttls.py``.  All cases:
 ``docs/internals/protocol/redis-commands.md``.
 
 Rules: R34, garbage collection in CRDTs; R53, majority keys; R63, TTLs of fields.

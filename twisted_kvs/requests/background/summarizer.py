@@ -13,7 +13,7 @@ Take a client that loads a set with ``SADD`` of 500 members each.  Names are has
 each command rewrites most pages, and undoes the work on the summary.  So the work ahead
 is postponed while writers rewrite half of a collection in each beat, unless commands
 use its summary.  What is left to do afterwards takes about as long as those writes.
-``test_a_load_is_summarized_once`` in ``tests/resp/test_pages.py`` plays the case.
+``test_a_load_is_summarized_once`` in ``resp/test_pages.py`` plays the case.
 
 Rules: R47, pages; R52, long steps.
 """

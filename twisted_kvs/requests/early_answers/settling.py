@@ -23,7 +23,7 @@ a ``READONLY`` read, a listing such as ``KEYS *``, or a command for another site
 read none of their fields.  ``Node`` calls ``beat`` periodically, so that an idle
 client, such as the holder of a lock, is disconnected if its write is lost.
 
-The example is ``test_readonly`` in ``tests/resp/test_early_answers.py``.  All cases:
+The example is ``test_readonly`` in ``resp/test_early_answers.py``.  All cases:
 ``docs/internals/protocol/early-answers.md``.
 
 Rules: R36, pub/sub and keyspace notifications; R39, sites; R43, pops;

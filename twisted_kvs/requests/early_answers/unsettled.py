@@ -22,7 +22,7 @@ clients have not seen the write stay open.
 it waits until they are as safe as any acknowledged write, and calls ``mark_settled``.
 ``EarlyShortcuts`` calls ``add`` when a read has shown uncommitted writes.
 
-The example is ``test_failover`` in ``tests/resp/test_early_answers.py``.  All cases:
+The example is ``test_failover`` in ``resp/test_early_answers.py``.  All cases:
 ``docs/internals/protocol/early-answers.md``.
 
 Rule: R55, early answers.

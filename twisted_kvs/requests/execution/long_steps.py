@@ -29,7 +29,7 @@ and ``LocalQueries.query_long`` call ``run`` after a step has raised ``RunLong``
 write path calls ``check_unlocked`` before a short step writes a key.
 
 The tests are ``test_others_go_on``, ``test_writers_wait`` and ``test_no_deadlock`` in
-``tests/resp/test_long_steps.py``.  All cases:
+``resp/test_long_steps.py``.  All cases:
 ``docs/internals/protocol/long-steps.md``.
 
 Rules: R24, lists; R52, long steps.

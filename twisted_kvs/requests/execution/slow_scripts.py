@@ -19,7 +19,7 @@ first try.
 
 Each long step, a command or transaction that runs in slices, gets a ``ScriptTimer``
 from ``timing``.  All other steps are checked through ``checker``.  The test is
-``test_client_that_has_timed_out`` in ``tests/resp/test_slow_scripts.py``.  All cases:
+``test_client_that_has_timed_out`` in ``resp/test_slow_scripts.py``.  All cases:
 ``docs/internals/protocol/long-steps.md``.
 
 Rules: R22, repeated requests; R52, long steps.

@@ -10,7 +10,7 @@ with their rows, and the libraries of functions come from one ``FrozenStore``.
 So the checkpoints of backups and of the change feed are the same.
 
 ``ExportSources`` makes a ``BackupBatches`` for each export.  ``test_moved_jobs`` in
-``tests/client/test_snapshots.py`` plays the case.
+``client/test_snapshots.py`` plays the case.
 
 Rule: R26, feed.
 """

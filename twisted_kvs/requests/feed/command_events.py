@@ -15,7 +15,7 @@ The change of the key also adds what no command knows: that the old value, or so
 its fields, had expired; and what a later write without a record has done.
 
 ``KeyEvents.committed`` calls ``with_commands``.  The example is
-``test_a_write_that_loses`` in ``tests/resp/test_notifications.py``.
+``test_a_write_that_loses`` in ``resp/test_notifications.py``.
 
 Rule: R36, pub/sub and keyspace notifications.
 """

@@ -23,7 +23,7 @@ Invariant: a reader's checkpoint and its ``ExpiryCursor`` say what it has receiv
 Both only move forward, so no event is sent twice, whichever replica is asked.
 
 The examples are ``test_commands`` and ``test_a_change_just_before_the_end``, in
-``tests/resp/test_notifications.py``.  See
+``resp/test_notifications.py``.  See
 ``docs/internals/protocol/redis-commands.md``.
 
 Rules: R26, feed; R31, renewals; R36, pub/sub and keyspace notifications.

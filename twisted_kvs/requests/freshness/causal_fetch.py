@@ -23,9 +23,9 @@ do the change feed and ``Voter``.  ``Prerequisites`` calls ``for_write`` before 
 Neither method reports a failure: the caller looks at the store again.
 
 The examples are ``test_a_read_fetches_what_its_payload_names`` in
-``tests/replication/test_cluster.py``, and
+``replication/test_cluster.py``, and
 ``test_h12_lost_writes_flag_answers_and_cost_one_wait`` in
-``tests/protocol/test_reads.py``.  All cases: ``docs/internals/protocol/requests.md``.
+``protocol/test_reads.py``.  All cases: ``docs/internals/protocol/requests.md``.
 
 Rules: R3, write; R14, read; R20, retired actors; R39, sites.
 """

@@ -19,7 +19,7 @@ first request after a pause waits for a round trip, and an idle cluster sends no
 
 ``Deletes`` asks before it skips a tombstone, and ``PrimaryChecks`` before it checks the
 condition of an HTTP client.  The cases are in
-``tests/protocol/test_finished_writes.py``.
+``protocol/test_finished_writes.py``.
 
 Rules: R9, delete; R23, the primary; R25, staleness.
 """

@@ -24,7 +24,7 @@ replica.  ``Node`` calls ``beat`` in each round of gossip.  After a failover, it
 this node's workers queue at the new primary, which orders them by their time of
 waiting.
 
-The tests are ``test_order`` and ``test_a_failover`` in ``tests/resp/test_queues.py``.
+The tests are ``test_order`` and ``test_a_failover`` in ``resp/test_queues.py``.
 All cases: ``docs/internals/protocol/queues.md``.
 
 Rule: R44, blocked clients.

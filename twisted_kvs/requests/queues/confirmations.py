@@ -25,7 +25,7 @@ that the primary must leave alone.  The queue then stays empty.  A pop is protec
 ``StepRunner`` calls ``begin``, ``end`` and ``hold`` for each command that may pop.
 ``Node`` calls ``finish`` before an orderly stop.
 
-The test is ``test_a_late_confirmation`` in ``tests/resp/test_queues.py``.  All cases:
+The test is ``test_a_late_confirmation`` in ``resp/test_queues.py``.  All cases:
 ``docs/internals/protocol/queues.md``.
 
 Rule: R43, pops.

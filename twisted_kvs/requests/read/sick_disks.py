@@ -34,7 +34,7 @@ two are for Redis clients only.  An HTTP answer can be marked as stale instead; 
 reply has no place for such a mark.
 
 The examples are ``test_reads_go_to_a_healthy_replica``, ``test_no_read_goes_back`` and
-``test_all_disks_fail``, in ``tests/protocol/test_sick_disks.py``.  See
+``test_all_disks_fail``, in ``protocol/test_sick_disks.py``.  See
 ``docs/internals/protocol/replication.md``.
 
 Rules: R8, eager push; R14, read; R30, one order for Redis clients.

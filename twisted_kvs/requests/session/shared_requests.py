@@ -23,7 +23,7 @@ a replica has left their request unanswered.  Then the whole request may have ru
 ``share``, as a ``Part``.  They first ask ``sends_alone``, so that a client of a quiet
 node need not wait for the end of the turn.
 
-The example is ``test_at_the_cap`` in ``tests/resp/test_shared_requests.py``.
+The example is ``test_at_the_cap`` in ``resp/test_shared_requests.py``.
 All cases: ``docs/internals/protocol/redis-commands.md``.
 
 Rule: R59, shared requests.

@@ -24,7 +24,7 @@ may name writes that no node on this side has.  But a primary always has its rec
 ``StepRunner`` calls ``is_passed`` for the pops of a Redis client, and ``wait`` if that
 returns False.  An HTTP client needs neither: its read is marked as stale.
 
-The case is ``test_a_blocked_worker`` in ``tests/protocol/test_pops.py``.  All cases:
+The case is ``test_a_blocked_worker`` in ``protocol/test_pops.py``.  All cases:
 ``docs/internals/protocol/queues.md``.
 
 Rule: R43, pops.

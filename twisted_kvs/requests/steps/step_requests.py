@@ -23,7 +23,7 @@ request for the site's own primary passes no barrier.
 
 ``SessionSteps`` calls ``request`` for the commands of Redis clients, and ``NodeSteps``
 for the node's own.  The test is ``test_a_condition_sees_its_site`` in
-``tests/resp/test_sites.py``.  All cases: ``docs/internals/protocol/sites.md``.
+``resp/test_sites.py``.  All cases: ``docs/internals/protocol/sites.md``.
 
 Rule: R39, sites.
 """

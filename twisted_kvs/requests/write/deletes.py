@@ -19,7 +19,7 @@ primary skips the tombstone while it is sure to have all finished writes
 ``PlainWrites`` calls ``finds_value`` and ``is_blind``.  Redis commands call
 ``skips_tombstone``, and those such as ``EXPIRE`` call ``may_renew``.
 
-The cases are in ``tests/protocol/test_finished_writes.py``.
+The cases are in ``protocol/test_finished_writes.py``.
 
 Rules: R9, delete; R22, repeated requests; R27, expiry; R31, renewals; R45, eviction;
 R63, TTLs of fields.

@@ -11,7 +11,7 @@ remains stay in the replica's cache.  ``ReplicaWrites`` tries again, with other 
 between, until a try finds them all.  A client that gives up meanwhile loses nothing of
 that progress.
 
-``HashTests.test_batch_that_deletes`` in ``tests/protocol/test_loaded_bytes.py`` plays
+``HashTests.test_batch_that_deletes`` in ``protocol/test_loaded_bytes.py`` plays
 the case.
 
 Rules: R21, batches; R64, bounded transactions.

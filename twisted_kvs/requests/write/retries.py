@@ -8,7 +8,7 @@ requests, and also remembers the outcomes of forwarded requests that wrote nothi
 
 ``WriteExecutor`` calls ``earlier_outcome`` before it executes a request with an id, and
 ``remember`` if the request has written nothing.  ``test_commands`` in
-``tests/requests/write/test_copies.py`` plays such a case with ``SET k copy XX``.
+``requests/write/test_copies.py`` plays such a case with ``SET k copy XX``.
 
 Rule: R22, repeated requests.
 """

@@ -9,7 +9,7 @@ So the node starts gossip with all caught-up replicas at once, and these pull th
 The answer waits until a near replica has it, for a time that grows with its size.
 
 ``LongBatches.store`` calls ``wait``.  The test is ``test_reply_waits_for_a_copy`` in
-``tests/resp/test_long_steps.py``, with 40 keys and a lower limit for staging.
+``resp/test_long_steps.py``, with 40 keys and a lower limit for staging.
 
 Rules: R3, write; R52, long steps.
 """

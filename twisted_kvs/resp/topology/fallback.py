@@ -18,7 +18,7 @@ Clients with an open connection ask nothing.  So the node closes these connectio
 in a partition: a client that connects again reaches no better side.
 
 ``RedisPort.sweep`` closes the connections, and ``SENTINEL`` and ``CLUSTER`` call
-``turns_away``.  The cases are in ``tests/resp/test_sides.py``.
+``turns_away``.  The cases are in ``resp/test_sides.py``.
 
 Rule: R23, the primary.
 """

@@ -16,7 +16,7 @@ store then fills the free pages with *filler*, pieces that belong to no value, w
 needs no search.  It deletes the filler like other garbage, with a short list.
 
 ``CommitWriter`` and ``Reserve`` call ``FileSpace``.  The cases are in
-``tests/storage/sqlite/test_free_list.py``.
+``storage/sqlite/test_free_list.py``.
 
 Invariant: the work is done in short slices, because commits wait for each.
 """

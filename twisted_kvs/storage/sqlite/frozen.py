@@ -15,7 +15,7 @@ loses its name when it is complete.
 Invariant: all reads show the same commit, before, during and after the copy.
 
 ``SqliteStorage.freeze`` makes a ``FrozenStore``, and ``requests/export/sources.py``
-drives its copy.  The tests are in ``tests/storage/sqlite/test_frozen.py``.
+drives its copy.  The tests are in ``storage/sqlite/test_frozen.py``.
 """
 
 from __future__ import annotations

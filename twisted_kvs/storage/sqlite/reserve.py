@@ -31,7 +31,7 @@ Freed space shows only after the file system's next transaction.
 
 ``SqliteStorage`` passes each commit through ``Reserve.run``.  It calls ``Reserve.tend``
 at the start, and in each gossip round while the disk is nearly full.  The example is
-``test_deletes`` in ``tests/process/worst/test_full_disk.py``.  Details:
+``test_deletes`` in ``tests/limits/test_full_disk.py``.  Details:
 ``docs/internals/protocol/replication.md``.
 
 Rule: R6, knowledge, applied and durable.

@@ -12,7 +12,7 @@ target has a value that this input, or an earlier backup of its chain, gives tha
 It then replaces nothing that it could not write again.
 
 ``backup_checks.py`` and ``cli/commands/restore.py`` call this module.  The case is
-``test_newer_writes`` in ``tests/transfer/test_existing_keys.py``.
+``test_newer_writes`` in ``transfer/test_existing_keys.py``.
 """
 
 from __future__ import annotations

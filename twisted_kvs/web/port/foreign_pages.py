@@ -14,7 +14,7 @@ GET has no ``Origin``, and over plain HTTP no ``Sec-Fetch-Site``.  Only ``Host``
 it, so a node answers under no name that a stranger could own.
 
 ``Connections.admit`` and the demo's web server call ``check``.  The cases are in
-``tests/web/port/test_foreign_pages.py``.
+``web/port/test_foreign_pages.py``.
 """
 
 from __future__ import annotations

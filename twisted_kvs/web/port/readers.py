@@ -133,7 +133,7 @@ class WebReader(HTTPChannel):
     The slow path of the HTTP parser: reads any one request with twisted.web.
 
     ``_dataBuffer`` and ``_respondToBadRequestAndDisconnect`` are private names of
-    Twisted; ``tests/test_library_internals.py`` fails if they change.
+    Twisted; ``test_library_internals.py`` fails if they change.
     """
 
     # Set Twisted's limits; its own answer to longer headers has no body.

@@ -9,7 +9,7 @@ for each process that adds entries (a writer): ``Cursor.horizons``.
 
 Each writer keeps its copy of the cursor as an item of its own.  So a merge keeps all
 copies, and readers join them: an entry that either side has delivered counts as
-delivered.  ``test_a_partition`` in ``tests/resp/test_consumer_groups.py`` plays that.
+delivered.  ``test_a_partition`` in ``resp/test_consumer_groups.py`` plays that.
 
 Each ``XGROUP CREATE`` makes a new creation id, which is part of the keys of the
 consumer group's rows, the internal records outside the head.

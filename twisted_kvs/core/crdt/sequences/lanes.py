@@ -23,7 +23,7 @@ shows both in a value.  Streams are stored in the same way.
 ``commands/sequences/sequence.py`` writes lanes, once a list has outgrown its head.
 ``join.py`` calls ``join_lanes`` to merge the heads, which reads no row.
 
-The case is ``test_concurrent_pushes`` in ``tests/web/test_sequences.py``.  All cases:
+The case is ``test_concurrent_pushes`` in ``web/test_sequences.py``.  All cases:
 ``docs/internals/protocol/queues.md``.
 
 Rules: R34, garbage collection in CRDTs; R42, sequences and rows.

@@ -28,7 +28,7 @@ push drops their records.  The others go with the sweep of ``CrdtEditor``, once 
 old and every member has them.
 
 ``SequenceDraft`` calls ``RequestPushes.record``.  ``join_values`` calls ``find_copies``
-and ``drop_copies``.  The cases are in ``tests/protocol/test_pushes.py``.
+and ``drop_copies``.  The cases are in ``protocol/test_pushes.py``.
 
 Rules: R22, repeated requests; R42, sequences and rows.
 """

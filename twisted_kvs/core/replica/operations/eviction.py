@@ -25,7 +25,7 @@ against a concurrent write.  ``GET key`` returns ``second``.  It has three forms
 ``eviction/evictions.py`` calls ``evict`` with the keys that the policy has chosen.
 ``replication/compaction/absence.py`` calls ``free_expired`` while a member is away.
 
-The case is ``test_concurrent_write_wins`` in ``tests/eviction/test_replicas.py``.  All
+The case is ``test_concurrent_write_wins`` in ``eviction/test_replicas.py``.  All
 cases: ``docs/internals/protocol/eviction.md``.
 
 Rules: R3, write; R9, delete; R12, stable; R45, eviction; R46, absent members;

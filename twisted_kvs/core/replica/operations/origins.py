@@ -23,7 +23,7 @@ An origin has expired from the start, so compaction removes it once all members 
 ``replication/old_disks.py`` decides when origins are written, and calls ``note`` and
 ``forgotten_deletes``.
 
-The case is ``test_a_deleted_set`` in ``tests/protocol/test_old_disks.py``.  All cases:
+The case is ``test_a_deleted_set`` in ``protocol/test_old_disks.py``.  All cases:
 ``docs/internals/protocol/compaction.md``.
 
 Rules: R10, floor and full join; R31, renewals; R32, join; R47, pages.

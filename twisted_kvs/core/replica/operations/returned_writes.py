@@ -23,7 +23,7 @@ the node hears what was given up (the cuts; see ``records/cuts.py``).  It then c
 ``end``, for the deletes of which no version is left to copy.
 
 The case is ``test_h25_what_was_written_meanwhile_replaces_nothing`` in
-``tests/protocol/test_lost_writes.py``.  All cases:
+``protocol/test_lost_writes.py``.  All cases:
 ``docs/internals/protocol/compaction.md``.
 
 Rules: R3, write; R8, eager push; R10, floor and full join; R28, lost writes;

@@ -28,7 +28,7 @@ snapshot advances or ends.
 ``PendingSiblings`` reports each change of a key to ``changing``.
 
 The cases are ``test_plain_http_write`` and ``test_writers_wait`` in
-``tests/resp/test_long_steps.py``.  All cases:
+``resp/test_long_steps.py``.  All cases:
 ``docs/internals/protocol/long-steps.md``.
 
 Rules: R7, a pull is one atomic delta; R52, long steps.

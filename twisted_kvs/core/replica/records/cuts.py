@@ -25,7 +25,7 @@ that are here, and its later writes would replace them unseen.
 to ``Cuts.hear``.  ``Replica`` asks ``may_apply`` before it applies pulled writes.
 
 The case is ``test_h22_the_old_disk_is_put_back`` in
-``tests/protocol/test_lost_writes.py``.  All cases:
+``protocol/test_lost_writes.py``.  All cases:
 ``docs/internals/protocol/compaction.md``.
 
 Rule: R28, lost writes.

@@ -14,7 +14,7 @@ client listens somewhere (``cluster/listeners.py``).
 Invariant: the node has the writes of each record, or versions that replaced them.
 
 The example is ``test_one_event_for_each_command`` in
-``tests/resp/test_notifications.py``.
+``resp/test_notifications.py``.
 
 Rule: R36, pub/sub and keyspace notifications.
 """

@@ -7,7 +7,7 @@ Take a reader of the feed that has copied the keys ``b`` and ``c``, and is away 
 dot (the id of the write) and the key of each dropped seal.  That pair is a grave, and
 the feed reports it like a version.  The test of this case is
 ``test_deletion_is_reported_after_it_was_compacted`` in
-``tests/core/queries/test_feed.py``.
+``core/queries/test_feed.py``.
 
 ``Graveyard.horizon`` is the version vector above which the graves are complete: a
 reader whose checkpoint covers it misses no deletion, and any other reader starts over.

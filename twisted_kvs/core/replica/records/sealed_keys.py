@@ -26,7 +26,7 @@ may have replaced the trace of a real change.  So the replica that writes it rem
 which writes it stands for.
 
 ``Replica`` calls ``add``, ``BatchWriter`` calls ``add_missed_delete``, and
-``Keyspace.has_changed`` asks.  The cases are in ``tests/resp/test_watched_absence.py``.
+``Keyspace.has_changed`` asks.  The cases are in ``resp/test_watched_absence.py``.
 
 Rule: R57, steps.
 """

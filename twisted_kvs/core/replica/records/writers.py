@@ -28,7 +28,7 @@ For a client's writes, ``Replica.put_together`` calls ``Writers.begin`` to choos
 actor, and ``Writer.mint`` to create each version.
 
 The case is ``test_what_one_client_names_counts_for_its_own_writes_only`` in
-``tests/core/replica/test_replica.py``.  See ``docs/internals/protocol/replication.md``.
+``core/replica/test_replica.py``.  See ``docs/internals/protocol/replication.md``.
 
 Rules: R1, identity; R3, write; R21, batches; R28, lost writes; R52, long steps.
 """

@@ -27,7 +27,7 @@ Here a request gets no answer, first on an idle line, then beside 2,000 bytes a 
 ``is_over`` once a second.  This module does no I/O.
 
 The cases are ``test_a_request_behind_a_copy`` and ``test_an_upload_that_a_proxy_holds``
-in ``tests/links/test_dialling.py``.
+in ``links/test_dialling.py``.
 """
 
 from __future__ import annotations

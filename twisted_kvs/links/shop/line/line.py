@@ -23,7 +23,7 @@ record has changed.  The line never runs a call twice.
 ``Link`` (``link.py``) gives its mirrors and queues one ``Line`` in place of head
 office, and they call ``ask`` and ``follow``.  This module does no I/O.
 
-The case is ``test_a_pushed_value`` in ``tests/links/test_slow_lines.py``.  See
+The case is ``test_a_pushed_value`` in ``links/test_slow_lines.py``.  See
 ``docs/reference/links.md#the-line``.
 """
 

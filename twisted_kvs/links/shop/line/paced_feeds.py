@@ -22,7 +22,7 @@ does not arrive in time.
 office's half is ``_FeedBody`` in ``links/office/office.py``.  This module does no I/O.
 
 The cases are ``test_a_line_that_becomes_slow`` and
-``test_a_long_page_on_a_line_that_was_fast`` in ``tests/links/test_slow_lines.py``.
+``test_a_long_page_on_a_line_that_was_fast`` in ``links/test_slow_lines.py``.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ replaces.  ``Line`` makes that call with ``beginning_of``.  If head office refus
 ``update_what_fits`` sends the other changes without the long value, and tells
 ``MirrorRecord.update`` that the value was refused.  This module does no I/O.
 
-The case is ``test_deletes_and_overwrites_pass`` in ``tests/links/test_pieces.py``.
+The case is ``test_deletes_and_overwrites_pass`` in ``links/test_pieces.py``.
 """
 
 from __future__ import annotations

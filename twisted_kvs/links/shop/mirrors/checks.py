@@ -25,7 +25,7 @@ its feed, so a change in flight costs a needless copy, and nothing else.
 one, as after an import.  It calls ``step`` between two pages of the feed.
 ``ends/digests.py`` answers the calls; this module does no I/O.
 
-``test_each_kind_of_difference`` in ``tests/links/test_checks.py`` writes such keys
+``test_each_kind_of_difference`` in ``links/test_checks.py`` writes such keys
 directly, without an import.  See ``docs/reference/links.md#checks``.
 """
 

@@ -22,7 +22,7 @@ writes since then: a restore can fit between two reports.
 ``Mirror`` calls ``hold`` for the preview, and ``carry_out`` before each run.
 ``returns.py`` copies keys back to their owner.  This module does no I/O.
 
-The cases are in ``tests/links/test_choices.py``.  See
+The cases are in ``links/test_choices.py``.  See
 ``docs/reference/links.md#holds``.
 """
 

@@ -29,7 +29,7 @@ mirror does a little of its other work: ``large_values.py``, ``wanted_keys.py`` 
 ``mirrors/checks.py``.  This module does no I/O.
 
 The cases are ``test_never_empty`` and ``test_a_source_replaced_during_a_sweep`` in
-``tests/links/test_mirrors.py``.  See ``docs/reference/links.md#mirrors``.
+``links/test_mirrors.py``.  See ``docs/reference/links.md#mirrors``.
 """
 
 from __future__ import annotations

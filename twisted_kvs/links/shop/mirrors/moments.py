@@ -18,7 +18,7 @@ one by one until the feed has caught up.
 ``Mirror`` reads its feed through ``Moments``.  This module does no I/O.
 
 The case is ``test_a_cut_between_the_pages_of_a_write`` in
-``tests/links/test_whole_states.py``.  See ``docs/reference/links.md#what-readers-see``.
+``links/test_whole_states.py``.  See ``docs/reference/links.md#what-readers-see``.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ stays.  If two nodes run the link, the same condition refuses the slower one's w
 after each error, ``Mirror`` calls ``load``, which sees from the ``id`` whether the last
 write has arrived.  ``Progress`` in ``calls/mirrors.py`` has all fields of the record.
 
-The case is ``test_a_late_request`` in ``tests/links/test_mirrors.py``.
+The case is ``test_a_late_request`` in ``links/test_mirrors.py``.
 """
 
 from __future__ import annotations

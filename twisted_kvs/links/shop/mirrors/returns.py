@@ -20,7 +20,7 @@ was restored from Monday's backup, while a shop has Tuesday's prices.
 no I/O.
 
 The cases are ``test_a_new_machine_sells_at_once`` and ``test_newer_prices_return`` in
-``tests/links/test_choices.py``.
+``links/test_choices.py``.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ But the source may have been restored meanwhile, and the keys that were counted 
 the cut would then be counted wrongly.  So a count begins with ``present``, and ends
 with ``confirm``.  This module does no I/O.
 
-The cases are in ``LongChoiceTests`` in ``tests/links/test_choices.py``.
+The cases are in ``LongChoiceTests`` in ``links/test_choices.py``.
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ The names are only in memory: each link begins with a check, which finds them ag
 This module does no I/O.
 
 The case is ``test_refused_keys_wait_for_room``, and with the deletes
-``test_a_restart_finds_the_refused_keys``, in ``tests/links/test_checks.py``.  See
+``test_a_restart_finds_the_refused_keys``, in ``links/test_checks.py``.  See
 ``docs/reference/links.md#refused-keys``.
 """
 

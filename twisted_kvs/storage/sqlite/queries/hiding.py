@@ -25,7 +25,7 @@ the rows of lists and streams, are never hidden.  Neither is a value that a merg
 bring back (``_may_outlive``).
 
 The examples are ``test_steps_do_not_grow`` and ``test_clock_is_set_back`` in
-``tests/storage/sqlite/test_hiding.py``.  Listings:
+``storage/sqlite/test_hiding.py``.  Listings:
 ``docs/internals/protocol/requests.md``.
 
 Rules: R24, lists; R32, join; R42, sequences and rows; R46, absent members.

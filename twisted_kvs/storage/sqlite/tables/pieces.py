@@ -28,7 +28,7 @@ were not preloaded.  The tables are created with the first large value.  A large
 that a release before 0.4.0 has stored stays in its row.
 
 See ``test_commit_is_short`` and ``test_never_committed`` in
-``tests/storage/sqlite/test_pieces.py``, and ``docs/internals/architecture.md``.
+``storage/sqlite/test_pieces.py``, and ``docs/internals/architecture.md``.
 """
 
 from __future__ import annotations

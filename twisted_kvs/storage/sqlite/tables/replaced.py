@@ -19,7 +19,7 @@ run.  The snapshot of a long step holds the rows that it shows in the same way.
 Invariant: a row whose dot is in ``replaced`` is not stored.  Each query of ``version``
 has the condition ``NOT_REPLACED``, unless such a row cannot change its result.
 
-``tests.storage.sqlite.test_replaced`` plays the case.
+``tests.slow.storage.sqlite.test_replaced`` plays the case.
 
 Rule: R64, bounded transactions.
 """

@@ -23,7 +23,7 @@ be removed; ``renew`` builds a new table instead.
 
 ``CommitWriter`` calls ``mark`` for each commit that may leave siblings, and the query
 ``from_key`` in ``queries/lookups.py`` tests the marks.
-``test_sibling_between_slices`` in ``tests/storage/sqlite/test_hiding.py`` plays the
+``test_sibling_between_slices`` in ``storage/sqlite/test_hiding.py`` plays the
 case during a renewal.  Listings: ``docs/internals/protocol/requests.md``.
 
 Rule: R24, lists.

@@ -19,7 +19,7 @@ no rollback leaves a marker that cannot be read.
 
 ``columns.py`` calls ``pack`` and ``unpack`` for pasts.  ``schema.py`` calls
 ``pack_state`` and ``unpack_state`` for the record.  The example is
-``test_small_commit`` in ``tests/storage/sqlite/test_vectors.py``.  Details:
+``test_small_commit`` in ``storage/sqlite/test_vectors.py``.  Details:
 ``docs/internals/protocol/compaction.md``.
 
 Rules: R20, retired actors; R53, majority keys.

@@ -1,0 +1,1 @@
+"""Other people's Redis clients while real nodes fail, restart and move."""

@@ -1,1 +1,0 @@
-"""Links between real nodes; ``.ci/run links`` runs them."""

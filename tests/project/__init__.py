@@ -1,0 +1,1 @@
+"""Checks of the repository: the manual, the docstrings, packaging, house rules."""

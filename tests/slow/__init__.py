@@ -1,0 +1,1 @@
+"""The modules that are too slow for ``tests/unit`` and ``tests/cluster``."""

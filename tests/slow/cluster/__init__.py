@@ -1,0 +1,1 @@
+"""Tests of ``twisted_kvs.cluster``, in simulated clusters."""

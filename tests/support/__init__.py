@@ -1,0 +1,1 @@
+"""What the tests in memory share, in the folders of the package."""

@@ -1,0 +1,1 @@
+"""Tests of single parts, without a cluster.  Together they take less than a minute."""

@@ -1,0 +1,1 @@
+"""Tests of the links between a shop and its head office."""

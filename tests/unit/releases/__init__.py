@@ -1,0 +1,1 @@
+"""Today's program beside the stores and the programs of releases."""

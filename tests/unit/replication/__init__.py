@@ -1,0 +1,1 @@
+"""Tests of ``twisted_kvs.replication``, in simulated clusters."""

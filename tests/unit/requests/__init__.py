@@ -1,0 +1,1 @@
+"""Tests of ``twisted_kvs.requests``, with real nodes in simulated clusters."""
