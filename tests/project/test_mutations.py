@@ -132,9 +132,9 @@ class VerdictTests(SynchronousTestCase):
 
     def test_faulty_patch(self) -> None:
         """A patch that only raises an error survives, and the outcome has the error."""
-        mutation = named("a write does not come after its client's payload")
+        mutation = named("timestamps never decrease")
         killer = History("put node=n0", seeds=(1,))
-        for new in ("past = unknown_name", "past = = 1"):
+        for new in ("ts = unknown_name", "ts = = 1"):
             outcome = check(replace(mutation, new=new, killer=killer))
             self.assertFalse(outcome.caught, outcome)
             self.assertTrue(outcome.what)

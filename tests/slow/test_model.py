@@ -6,8 +6,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests import strategies as kvs
 from tests.support import model
+from tests.support import strategies as kvs
 from twisted_kvs.core.causality import Actor, VersionVector, covers, join, make_actor
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.versions import Version, maximal, winner

@@ -206,7 +206,7 @@ class TwistedConnection(Protocol):
     def use_agent(self, agent: IAgent, url: str) -> None:
         """Send one request through an agent, in place of a socket."""
         # Imported late, since Twisted's HTTP client is slow to load.
-        from .connections.twisted_agent import AgentTransport
+        from .twisted_agent import AgentTransport
 
         def ended(outcome: NoResponse) -> None:
             if self._pending is not None:

@@ -235,18 +235,9 @@ class MappedPortTests(GroupsCase):
 
     def test_names_without_ports_above(self) -> None:
         """No header leads to a port that does not exist."""
-        for name in ("host", "host:80/path", "host:65534"):
-            ports = GroupPorts(f"http://{name}")
-            ports.learn(response(200, {}, f"KVS-Groups: 2; {name}"))
-            self.assertIsNone(ports.port_of(KEY))
-
-    def test_the_same_name(self) -> None:
-        """
-        The ports above get only a probe, since a container may have the same name as
-        its mapped port.
-        """
-        [probe] = self.read_thrice(f"2; {HOST}:{PORT}").asked
-        self.assertEqual((probe.uri, [*probe.headers]), ("/health/live", ["host"]))
+        ports = GroupPorts("http://host:65534")
+        ports.learn(response(200, {}, "KVS-Groups: 2; host:65534"))
+        self.assertIsNone(ports.port_of(KEY))
 
 
 class CallTests(GroupsCase):

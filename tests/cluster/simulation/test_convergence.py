@@ -105,7 +105,7 @@ class FaultTests(HistoryCase):
     """
     The same property in longer histories, with one kind of fault after the other.
 
-    ``assert_converges`` runs 100 histories.  Each may have the operations of the first
+    ``assert_converges`` runs 180 histories.  Each may have the operations of the first
     argument, and a random part of the others; ``histories.py`` describes them.
     ``assert_happened`` then checks that the faults did occur.  It gets about the usual
     count of each event, and demands a fifth of that.
@@ -119,7 +119,7 @@ class FaultTests(HistoryCase):
         {"nodes": 5, "keys": 3, "clients": 3},
     )
     drawn = 40
-    seeds = 60
+    seeds = 140
 
     def test_clocks_are_wrong_and_clients_change_nodes(self) -> None:
         events = self.assert_converges(ops.CLIENTS | ops.SYNCS)
@@ -182,7 +182,7 @@ class ProxyTests(HistoryCase):
         {"nodes": 2, "proxies": 2, "clients": 3},
     )
     drawn = 40
-    seeds = 100
+    seeds = 200
 
     def test_proxies_become_replicas_and_replicas_become_proxies(self) -> None:
         always = ops.CLIENTS | ops.SYNCS | ops.ROLES

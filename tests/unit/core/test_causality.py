@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests import strategies as kvs
+from tests.support import strategies as kvs
 from tests.support.laws import LeastUpperBoundLaws
 from twisted_kvs.core.causality import (
     COUNTER_MAX,

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests import strategies as kvs
+from tests.support import strategies as kvs
 from twisted_kvs.core.causality import Name, make_actor
 from twisted_kvs.core.errors import BadName
 from twisted_kvs.core.names import (

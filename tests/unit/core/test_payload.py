@@ -10,7 +10,7 @@ from hypothesis import assume, example, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests import strategies as kvs
+from tests.support import strategies as kvs
 from tests.support.laws import CodecLaws, StrictOrderLaws
 from twisted_kvs.core.auth.secrets import Secrets
 from twisted_kvs.core.causality import (

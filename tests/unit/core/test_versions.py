@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests import strategies as kvs
+from tests.support import strategies as kvs
 from tests.support.laws import LatticeLaws
 from twisted_kvs.core.causality import Actor, Dot, covers, join, make_actor
 from twisted_kvs.core.keys.rows import ADDED_MAX

@@ -5,7 +5,7 @@ A history is *strict* until the simulator causes a lost write or a stale node, a
 guarantees define them.  Then it is destructive.  To judge what may follow these events,
 a checker would have to follow each write through compaction and catch-up.  So a
 destructive history must keep only the promises that no event excuses.  The written
-scenarios in ``tests/protocol/`` assert the other promises.
+scenarios in ``tests/slow/protocol/`` assert the other promises.
 
 Rule: R55, early answers.
 """

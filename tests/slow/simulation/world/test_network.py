@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests import strategies as kvs
+from tests.support import strategies as kvs
 from twisted_kvs.core.causality import Actor, Name
 from twisted_kvs.core.cluster.view import ReplicaCount, View
 from twisted_kvs.core.errors import (

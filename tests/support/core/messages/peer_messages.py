@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import strategies as st
 from hypothesis.strategies import SearchStrategy
 
-from tests import strategies as kvs
+from tests.support import strategies as kvs
 from twisted_kvs.core.causality import COUNTER_MAX
 from twisted_kvs.core.cluster.gossip import DIGEST_BYTES
 from twisted_kvs.core.messages.forwards import (

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests import strategies as kvs
+from tests.support import strategies as kvs
 from twisted_kvs.core.causality import Name, VersionVector
 from twisted_kvs.core.cluster.gossip import DIGEST_BYTES, PeerShuffle, digest
 from twisted_kvs.core.cluster.view import ReplicaCount, View

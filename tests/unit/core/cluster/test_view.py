@@ -9,7 +9,7 @@ from hypothesis import assume, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests import strategies as kvs
+from tests.support import strategies as kvs
 from tests.support.laws import LatticeLaws, LeastUpperBoundLaws
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.cluster.view import (

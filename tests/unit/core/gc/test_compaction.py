@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests import strategies as kvs
+from tests.support import strategies as kvs
 from tests.support.outlines import no_load
 from twisted_kvs.core.causality import VersionVector, covers, join, leq
 from twisted_kvs.core.gc.compaction import awaits_seal, forget_stable, stable

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests import strategies as kvs
+from tests.support import strategies as kvs
 from twisted_kvs.core.causality import Actor, Dot, VersionVector, covers
 from twisted_kvs.core.gc.fence import Fence
 

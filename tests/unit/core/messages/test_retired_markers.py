@@ -6,7 +6,7 @@ import msgspec
 from hypothesis import given
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests import strategies as kvs
+from tests.support import strategies as kvs
 from tests.support.core.messages.peer_messages import answers, requests
 from twisted_kvs.core.causality import as_dict
 from twisted_kvs.core.errors import BadPeerMessage

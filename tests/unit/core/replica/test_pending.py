@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests import strategies as kvs
+from tests.support import strategies as kvs
 from tests.support.core.replica.disk import Disk, State
 from tests.support.outlines import no_load
 from twisted_kvs.core.causality import Actor, Dot, VersionVector, covers, join

@@ -20,9 +20,8 @@ from twisted.web.http_headers import Headers
 from twisted.web.iweb import IAgent, IBodyProducer, IResponse
 from zope.interface import implementer
 
-from twisted_kvs.client.protocol.session import NoResponse
-
-from .pool import CLOSED, reason
+from .connections.pool import CLOSED, reason
+from .protocol.session import NoResponse
 
 _OF_THE_AGENT = b"host", b"content-length", b"transfer-encoding", b"connection"
 """The headers that concern only the agent's own connection."""
