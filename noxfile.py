@@ -75,7 +75,7 @@ def trial(
     """
     # .ci/run keeps this directory if the session fails: it has the logs of the nodes.
     place = Path(f"_trial_temp_{session.name}")
-    options = ["--random=0", f"--temp-directory={place}", *[f"-j{jobs}"] * (jobs > 1)]
+    options = [f"--temp-directory={place}", *[f"-j{jobs}"] * (jobs > 1)]
     command = python, "-m", "twisted.trial", *options, *(session.posargs or names)
     try:
         run_tests(session, *before, *command)
@@ -132,8 +132,8 @@ def build_image(session: nox.Session) -> None:
     base = ("env", f"CA_BUNDLE={certificates}", "deploy/base_image.sh", "kvs-base")
     session.run(*AS_ROOT, *base)
     # Elsewhere there may be no registry, so the base is one with the same Python.
-    given = () if os.environ.get("GITHUB_ACTIONS") else ("--build-arg", "BASE=kvs-base")
-    given += "--build-arg", "PIP_INDEX_URL"
+    given = ["--build-arg=PIP_INDEX_URL"]
+    given += [] if os.environ.get("GITHUB_ACTIONS") else ["--build-arg=BASE=kvs-base"]
     session.run("docker", "build", "-q", *given, "-t", IMAGE, ".")
     session.env["KVS_CONTAINER_IMAGE"] = IMAGE
 
@@ -183,7 +183,7 @@ def manifests(session: nox.Session) -> None:
     add_to_path(session, install_packages(session, "deploy-tools", *DEPLOY_TOOLS))
     session.run("actionlint", *Path(".github/workflows").glob("*.yml"))
     session.run(PYTHON, ".ci/check_deploy.py")
-    trial(session, ".ci/test_chart_templates.py")
+    trial(session, "tests.chart")
     files = ("-f", "compose.yaml", "-f", "deploy/compose.tls.yaml")
     session.run("docker-compose", *files, "config", "-q")
 

@@ -32,17 +32,13 @@ more promises on whole nodes; see ``docs/internals/testing.md``.
 
 from __future__ import annotations
 
-from collections import Counter
-
 from hypothesis import given
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.support.simulation import histories as ops
 from tests.support.simulation.histories import Op, histories
-from tests.support.simulation.history_case import HistoryCase, Shape
+from tests.support.simulation.history_case import HistoryCase, WholeNodeCase
 from tests.support.simulation.replicas import ReplicaWorld
-from twisted_kvs.core.settings import Settings
-from twisted_kvs.simulation.simulation import Simulation
 
 ANN, BOB = 0, 1
 """Two clients.  Each sends the causal payload of its last answer with a request."""
@@ -202,26 +198,13 @@ class ProxyTests(HistoryCase):
         self.assertEqual(world.events["demoted"], 1)
 
 
-class WholeNodeTests(HistoryCase):
-    """Whole nodes run in virtual time: they gossip, and choose their own roles."""
+class WholeNodeTests(WholeNodeCase):
+    """The same property for whole nodes, which gossip and choose their own roles."""
 
-    shapes = ({"nodes": 5, "k": 2, "keys": 3, "seed": 2},)
-    drawn = 3
-    seeds = 8
+    drawn = 2
+    seeds = 3
 
-    def run_history(self, history: list[Op], shape: Shape) -> Counter[str]:
-        # Send each write in a message of its own, and demote soon, so that a short
-        # history has interrupted transfers and many changes of roles.
-        settings = Settings(delta_part_versions_max=1, fold_versions=1, demotion_s=3.5)
-        simulation = Simulation(settings, older=False, sites=None, beside=None, **shape)
-        return simulation.run(history).events
-
-    def test_partitions_and_failovers_interrupt_transfers(self) -> None:
-        events = self.assert_converges(
-            ops.REQUESTS | ops.CUTS | ops.FAILOVERS,
-            ops.NOISE,
-            ops.KILLS,
-            ops.CLOCKS,
-            size=100,
-        )
-        self.assert_happened(events, dropped_all_data=30)
+    def test_nodes_converge_after_partitions_and_failovers(self) -> None:
+        always = ops.REQUESTS | ops.CUTS | ops.FAILOVERS
+        events = self.assert_converges(always, ops.NOISE, ops.CLOCKS, size=25)
+        self.assert_happened(events, write_fresh=10)

@@ -11,6 +11,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.support.simulation.histories import Op, Ops, histories, seeded, shrunk
 from tests.support.simulation.replicas import ReplicaWorld
+from twisted_kvs.core.settings import Settings
+from twisted_kvs.simulation.simulation import Simulation
 
 Shape = dict[str, int]
 """The size of a cluster, as arguments of its class: nodes, keys, clients."""
@@ -83,3 +85,16 @@ class HistoryCase(SynchronousTestCase):
             if count < int(share * usual[event])
         }
         self.assertEqual(too_rare, {}, dict(events))
+
+
+class WholeNodeCase(HistoryCase):
+    """Whole nodes run in virtual time: they gossip, and choose their own roles."""
+
+    shapes = ({"nodes": 5, "k": 2, "keys": 3, "seed": 2},)
+
+    def run_history(self, history: list[Op], shape: Shape) -> Counter[str]:
+        # Send each write in a message of its own, and demote soon, so that a short
+        # history has interrupted transfers and many changes of roles.
+        settings = Settings(delta_part_versions_max=1, fold_versions=1, demotion_s=3.5)
+        simulation = Simulation(settings, older=False, sites=None, beside=None, **shape)
+        return simulation.run(history).events

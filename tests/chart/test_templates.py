@@ -23,10 +23,10 @@ import yaml
 from cryptography import x509
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.support.sources import PROJECT
 from twisted_kvs.cli.admin.haproxy import CHECKS, DEAD_AFTER, DEFAULTS, TLS_CHECKS
 from twisted_kvs.service.auth_file import read_auth_file
 
-PROJECT = Path(__file__).resolve().parent.parent
 [RELEASED] = PROJECT.glob("tests/releases/*/*.tgz")
 LOOKUP = "lookup (index . 1) (index . 2) $root.Release.Namespace (last .)"
 FROM_FILE = 'dig (index . 2) (last .) dict ($root.Files.Get "installed" | fromJson)'
