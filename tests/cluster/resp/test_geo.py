@@ -1,4 +1,4 @@
-"""Places; ``tests/smoke/test_redis_oracle.py`` compares the replies with Redis."""
+"""Places; ``tests/process/test_redis_oracle.py`` compares the replies with Redis."""
 
 from __future__ import annotations
 

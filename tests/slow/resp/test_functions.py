@@ -15,7 +15,7 @@ EVENTS = st.sampled_from(["cut", "load a", "load b", "delete a", "crash"])
 
 
 class FunctionTests(OneNodeCase):
-    """``tests/smoke/test_redis_oracle.py`` compares the replies with Redis."""
+    """``tests/process/test_redis_oracle.py`` compares the replies with Redis."""
 
     def test_no_key(self) -> None:
         """No listing shows a library, and FLUSHALL leaves it."""

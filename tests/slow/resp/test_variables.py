@@ -27,7 +27,7 @@ class VariablesCase(OneNodeCase):
 
 
 class VariablesTests(VariablesCase):
-    """``tests/smoke/test_redis_oracle.py`` compares such calls with Redis."""
+    """``tests/process/test_redis_oracle.py`` compares such calls with Redis."""
 
     def setUp(self) -> None:
         super().setUp()
