@@ -41,7 +41,7 @@ from .asynchronous.awaiting import AsyncWatchStream, PendingResponse, raise_time
 from .asynchronous.methods import ActionsMethod, _AsyncMethods
 from .connections.http1 import Response
 from .connections.nodes import NodeAddress
-from .connections.pool import reason
+from .connections.pool import CLOSED, reason
 from .mirror import Mirror
 from .protocol import listing
 from .protocol.session import (
@@ -202,6 +202,7 @@ class TwistedConnection(Protocol):
         self._reactor = reactor
         self._pending: PendingResponse | None = None
         self._handshake: Deferred[None] | None = None
+        self._agent_outcome: NoResponse | None = None
 
     def use_agent(self, agent: IAgent, url: str) -> None:
         """Send one request through an agent, in place of a socket."""
@@ -209,6 +210,7 @@ class TwistedConnection(Protocol):
         from .twisted_agent import AgentTransport
 
         def ended(outcome: NoResponse) -> None:
+            self._agent_outcome = outcome
             if self._pending is not None:
                 self._pending.end(outcome)
             self.connectionLost()
@@ -302,6 +304,8 @@ class TwistedStream(TwistedConnection):
             except DeferredTimeoutError:
                 raise TimeoutError from None
         piece, self._received = self._received, b""
+        if not piece and (ended := self._agent_outcome) and ended.reason != CLOSED:
+            raise ConnectionError(ended.reason)
         if self.connected:
             self.transport.resumeProducing()
         return piece

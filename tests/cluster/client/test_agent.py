@@ -74,6 +74,10 @@ class AgentTests(SynchronousTestCase):
             self.kind.wait(self.kvs.put("k", 1))
         self.assertNotIsInstance(raised.exception, Unanswered)
 
+    def test_a_mirror_names_why_it_has_no_connection(self) -> None:
+        with self.assertRaisesRegex(NoNodeReached, "refused"):
+            self.kind.wait(self.kvs.mirror())
+
     def test_a_ca_is_refused_since_the_agent_checks_certificates(self) -> None:
         with self.assertRaisesRegex(BadRequest, "give the CA to the agent"):
             TwistedClient("a:1", reactor=self.world, agent=self.agent, ca="ca.crt")

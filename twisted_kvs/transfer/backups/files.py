@@ -80,11 +80,6 @@ def begins_backup(preview: bytes) -> bool:
     return bool(_RESET.fullmatch(first) or checkpoint)
 
 
-def ends_backup(piece: bytes) -> bool:
-    """Return whether the last of some whole lines is a live checkpoint."""
-    return _checkpoint(piece.rstrip().rpartition(b"\n")[2])[1]
-
-
 def is_reset(line: bytes) -> bool:
     """Return whether a line is the ``reset`` that precedes all keys."""
     return bool(_RESET.fullmatch(line.removeprefix(BOM_UTF8)))
