@@ -37,7 +37,6 @@ REDIS_8 = "redis-server=8.8.0"
 DEPLOY_TOOLS = "kubernetes-helm=4.2.0", "actionlint=1.7.12"
 KUBERNETES = ("kubernetes-server=1.34.3", "kubernetes-client=1.34.3", "coredns=1.8.4")
 OLDEST_PYTHON = "python=3.11"
-AS_ROOT = () if os.getuid() == 0 else ("sudo", "-n", "--preserve-env")
 SIMULATE = (TOOLS / "kvs", "simulate", "--jobs=2", "--keep-going", "--min-judged=50")
 """A checker that excuses most of its cases proves little."""
 SEARCH = f"--minutes={os.environ.get('MINUTES', '30')}"
@@ -71,7 +70,7 @@ def trial(
     """
     Run some tests, or those that are named after ``--``.
 
-    :param before: a command that runs trial, such as ``sudo``.
+    :param before: a command that runs trial.
     """
     # .ci/run keeps this directory if the session fails: it has the logs of the nodes.
     place = Path(f"_trial_temp_{session.name}")
@@ -130,7 +129,7 @@ def build_image(session: nox.Session) -> None:
     """Build the image, and name it to the tests."""
     certificates = os.environ.get("PIP_CERT") or os.environ.get("SSL_CERT_FILE", "")
     base = ("env", f"CA_BUNDLE={certificates}", "deploy/base_image.sh", "kvs-base")
-    session.run(*AS_ROOT, *base)
+    session.run(*base)
     # Elsewhere there may be no registry, so the base is one with the same Python.
     given = ["--build-arg=PIP_INDEX_URL"]
     given += [] if os.environ.get("GITHUB_ACTIONS") else ["--build-arg=BASE=kvs-base"]
@@ -254,13 +253,13 @@ def process(session: nox.Session) -> None:
 @part("nightly", "timed")
 def limits(session: nox.Session) -> None:
     """Run tests/limits; needs root."""
-    trial(session, "tests.limits", before=AS_ROOT)
+    trial(session, "tests.limits")
 
 
 @part("nightly")
 def worst(session: nox.Session) -> None:
     """Run tests/worst; needs root."""
-    trial(session, "tests.worst", before=AS_ROOT)
+    trial(session, "tests.worst")
 
 
 @part("nightly")
@@ -271,7 +270,7 @@ def links(session: nox.Session) -> None:
     given = ("--build-arg", f"IMAGE={IMAGE}", "-t", "kvs-systemd")
     session.run("docker", "build", "-q", *given, *recipe)
     # The tests mostly wait.
-    trial(session, "tests.links", jobs=4, before=AS_ROOT)
+    trial(session, "tests.links", jobs=4)
 
 
 @part("nightly", "timed")
@@ -284,7 +283,8 @@ def browser(session: nox.Session) -> None:
 def containers(session: nox.Session) -> None:
     """Run tests/containers; needs Docker."""
     build_image(session)
-    trial(session, "tests.containers")
+    # With the limits, the README's commands run word for word.
+    trial(session, "tests.containers", "tests.smoke.test_containers")
 
 
 @part("nightly", "timed")
@@ -292,7 +292,7 @@ def hosts(session: nox.Session) -> None:
     """Run tests/hosts; needs root."""
     # Three histories, one of them with wrong clocks.  They use both processors.
     session.env.update(KVS_HOST_SEED="1", KVS_HOST_MINUTES="1.2")
-    trial(session, "tests.hosts", before=AS_ROOT)
+    trial(session, "tests.hosts")
 
 
 @part("nightly")
@@ -307,8 +307,7 @@ def kubernetes(session: nox.Session) -> None:
         haproxy, recipe = "kvs-haproxy:ci", "tests/kubernetes/haproxy.Dockerfile"
         session.run("docker", "build", "-t", haproxy, "-f", recipe, "tests/kubernetes")
         session.env.update(KUBERNETES_IMAGE=IMAGE, KUBERNETES_HAPROXY_IMAGE=haproxy)
-        path = "env", f"PATH={session.env['PATH']}"
-        local = *AS_ROOT, *path, "tests/kubernetes/local.sh", f"{IMAGE},{haproxy}"
+        local = "tests/kubernetes/local.sh", f"{IMAGE},{haproxy}"
     # Each test has a namespace of its own, and mostly waits for pods.
     trial(session, "tests.kubernetes", jobs=3, before=local)
 
@@ -344,7 +343,7 @@ def failover(session: nox.Session) -> None:
     package = ("--target", oldest, "redis==6.0.0")  # The oldest that setup.cfg allows.
     session.run(UV, "pip", "install", "-q", "-p", python, *package)
     session.env["KVS_OLDEST_REDIS_PY"] = str(oldest)
-    trial(session, "tests.failover", python=python, before=AS_ROOT)
+    trial(session, "tests.failover", python=python)
 
 
 @part("nightly")
@@ -362,7 +361,7 @@ def redis_py(session: nox.Session) -> None:
         archive = next(Path(place).glob("redis-*.tar.gz"))
         session.run("tar", "-C", place, "-xf", archive)
         suite = str(archive).removesuffix(".tar.gz")
-        isolated = (*AS_ROOT, "unshare", "--net", python)
+        isolated = ("unshare", "--net", python)
         session.run(*isolated, "-m", "tests.process.redis_suite", suite)
 
 
@@ -425,7 +424,7 @@ def audit(session: nox.Session) -> None:
 @part("timed")
 def sites(session: nox.Session) -> None:
     """Run tests/sites; needs root."""
-    trial(session, "tests.sites", python=install_applications(session), before=AS_ROOT)
+    trial(session, "tests.sites", python=install_applications(session))
 
 
 @part("timed")
