@@ -244,7 +244,7 @@ class RequestTests(MachinesCase):
         self.auth = str(auth)
         self.office = self.machine(1, KVS_AUTH_FILE=self.auth)
         self.network.advance(1)
-        content(send(self.office, Report("1.0.0", 30, 0, [], at=1.0)).reply)
+        content(send(self.office, Report("1.0.0", 30, 0, [], at=1.0, ca_id="")).reply)
 
     def post(
         self,
