@@ -20,24 +20,14 @@ from tests.process.harness import PROJECT
 from twisted_kvs.core.formats.protocol import LAST_RELEASE
 
 from . import (
-    absence,
     against,
     batches,
     catch_up,
-    clients,
-    cluster,
-    commits,
-    compaction,
-    costs,
-    eviction,
-    fields,
     groups,
     growth,
-    idle,
     large_values,
     latency,
     links,
-    listing,
     loading,
     long_steps,
     merging,
@@ -45,13 +35,9 @@ from . import (
     queues,
     redis,
     start,
-    throughput,
     tls,
-    tokens,
     visibility,
     waiting,
-    watching,
-    workers,
     writes,
 )
 from .observing import machine_cpu_s, machine_line, system_line
@@ -63,41 +49,27 @@ from .width.plans import FAMILIES, QUIET_S, Plan, part_names
 from .wire import BrokenAnswer
 
 # Each module has ``measure``, a ``Plan`` whose defaults are a full run, and ``QUICK``.
-# Some also have the plans ``LARGE`` and ``PUBLISHED``.
+# Some also have the plan ``PUBLISHED``.
 MEASUREMENTS = {
     "width": width,
     "latency": latency,
     "waiting": waiting,
-    "throughput": throughput,
     "writes": writes,
-    "costs": costs,
     "growth": growth,
-    "commits": commits,
     "batches": batches,
     "loading": loading,
     "redis": redis,
     "merging": merging,
-    "fields": fields,
     "large-values": large_values,
     "queues": queues,
-    "workers": workers,
     "long-steps": long_steps,
     "tls": tls,
-    "clients": clients,
-    "cluster": cluster,
     "proxies": proxies,
     "groups": groups,
     "visible": visibility,
     "catch-up": catch_up,
-    "idle": idle,
     "start": start,
-    "listing": listing,
-    "watching": watching,
-    "compaction": compaction,
     "links": links,
-    "eviction": eviction,
-    "absence": absence,
-    "tokens": tokens,
 }
 
 
@@ -108,11 +80,6 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     )
     parser.add_argument(
         "--quick", action="store_true", help="smaller numbers, about six minutes"
-    )
-    parser.add_argument(
-        "--large",
-        action="store_true",
-        help="a million keys where it matters: half an hour",
     )
     parser.add_argument(
         "--published",
@@ -148,10 +115,10 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument(
         "--parts",
         nargs="+",
-        choices=[*costs.PARTS, *links.PARTS, *part_names()],
+        choices=[*links.PARTS, *part_names()],
         metavar="NAME",
-        help="only these parts of 'costs', 'links' or 'width': "
-        f"{', '.join([*costs.PARTS, *links.PARTS, *FAMILIES])}; or a job of 'width', "
+        help="only these parts of 'links' or 'width': "
+        f"{', '.join([*links.PARTS, *FAMILIES])}; or a job of 'width', "
         "such as lists.lindex",
     )
     parser.add_argument(
@@ -220,16 +187,12 @@ def _chosen(options: argparse.Namespace) -> Iterator[tuple[str, ModuleType, obje
             if module is links and options.shops:
                 fleet = replace(plan.fleet, shops=options.shops, judged=False)
                 plan = replace(plan, fleet=fleet)
-            if module in (costs, links) and options.parts:
+            if module is links and options.parts:
                 parts = tuple([one for one in options.parts if one in module.PARTS])
                 if not parts:
                     continue
                 plan = replace(plan, parts=parts)
-            yield (
-                name,
-                module,
-                getattr(module, "LARGE", plan) if options.large else plan,
-            )
+            yield name, module, plan
 
 
 def _width_plan(plan: Plan, options: argparse.Namespace) -> Plan:

@@ -9,9 +9,6 @@ its store has those few (see ``preload``).  The two serve, then the third is sta
 * It has the keys when its durable version vector covers them; a delta in parts becomes
   visible as a whole, so all keys come at once.  Reads of some keys, one by one, then
   prove it: 200, not stale, at that node.
-* With ``forgotten`` the two have forgotten all pasts, as if the third had been removed
-  for a while: it is below their floor and gets a full join, with the list of all that
-  is live.
 """
 
 from __future__ import annotations
@@ -37,12 +34,10 @@ from .wire import Address, get_request, key_path
 
 TARGETS_S = {20_000: 1.0}
 WAIT_TARGETS_MS = {20_000: 50.0}
-WAIT_FULL_JOIN_TARGET_MS = 100.0
 SHARED = 100
 CHECKED = 200
 BEFORE_S = 1.0
 WITHIN_S = 60.0
-MIB = 2**20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,8 +47,6 @@ class Plan:
     turns: int = 3
     sizes: tuple[int, ...] = (20_000, 100_000)
     """Keys that were missed."""
-    forgotten: bool = False
-    """Whether what was missed takes a full join."""
 
 
 QUICK = Plan(turns=1, sizes=(2_000, 10_000))
@@ -70,8 +63,6 @@ class _Turn:
     waits: dict[str, float]
     """The longest one, ms, by who was asked and what for."""
     failures: int
-    rss_mib: tuple[float, float]
-    """Of the node that caught up, and of the largest of the others."""
 
 
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
@@ -80,12 +71,10 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
         view = sandbox.addresses(3)
         prepared = sandbox.directory / f"prepared-{missed}"
         prepared.mkdir()
-        contents = Contents(
-            keys=missed + SHARED, shared=SHARED, forgotten=plan.forgotten
-        )
+        contents = Contents(keys=missed + SHARED, shared=SHARED)
         make_stores(prepared, view, contents, holders=2)
         turns = [_turn(sandbox, view, prepared, missed) for _ in range(plan.turns)]
-        yield from _rows(missed, turns, full_join=plan.forgotten)
+        yield from _rows(missed, turns)
         shutil.rmtree(prepared)
 
 
@@ -102,15 +91,13 @@ def _turn(sandbox: Sandbox, view: list[Address], prepared: Path, missed: int) ->
     for node in others:
         node.until_serving()
     with others[0].client() as client:
-        found = status(client)
-        wanted, floor = found.version_vector, found.floor
+        wanted = status(client).version_vector
     with AskerProcess(sandbox, Task(nodes=view, keys=missed + SHARED)) as asker:
         time.sleep(BEFORE_S)
         late.start()
         answered_at = late.ready()
         had_at, folded_at = _wait_for(late, wanted)
-        _check(late, missed + SHARED, floor)
-        rss = (late.rss_bytes() / MIB, max(x.rss_bytes() for x in others) / MIB)
+        _check(late, missed + SHARED)
         waits = asker.stop()
     for node in nodes:
         node.kill()
@@ -122,7 +109,6 @@ def _turn(sandbox: Sandbox, view: list[Address], prepared: Path, missed: int) ->
         folded_s=folded_at - answered_at,
         waits=_longest(meanwhile, len(nodes)),
         failures=sum(w.status in (NEVER, 404) or w.status >= 500 for w in meanwhile),
-        rss_mib=rss,
     )
 
 
@@ -142,13 +128,10 @@ def _wait_for(late: Node, wanted: VersionVector) -> tuple[float, float]:
     return had_at, folded_at
 
 
-def _check(late: Node, keys: int, floor: VersionVector) -> None:
+def _check(late: Node, keys: int) -> None:
     rng = random.Random(keys)
     numbers = [0, keys - 1, *(rng.randrange(keys) for _ in range(CHECKED))]
     with late.client() as client:
-        reached = status(client).floor
-        if any(reached.get(actor, 0) < n for actor, n in floor.items()):
-            raise RunFailed(f"{late.address.name} did not take over the floor")
         for number in numbers:
             answer = client.ask(get_request(key_path(key_name(number))))
             value = json.loads(answer.body).get("value", "")
@@ -167,16 +150,14 @@ def _longest(waits: Sequence[Wait], nodes: int) -> dict[str, float]:
     return longest
 
 
-def _rows(missed: int, turns: Sequence[_Turn], *, full_join: bool) -> Iterator[Row]:
-    target = None if full_join else TARGETS_S.get(missed)
-    name, after = ("full_join", " after a full join") if full_join else ("catch_up", "")
+def _rows(missed: int, turns: Sequence[_Turn]) -> Iterator[Row]:
     times = [turn.from_exchange_s for turn in turns]
     yield row(
-        f"{name}.{missed}",
-        f"{missed} missed keys there and readable{after}",
+        f"catch_up.{missed}",
+        f"{missed} missed keys there and readable",
         median(times),
         unit=" s",
-        at_most=target,
+        at_most=TARGETS_S.get(missed),
         besides=(
             f"from the first answer on; {max(times):.2f} s at most in {len(turns)}; "
             f"from the start of the process "
@@ -188,20 +169,13 @@ def _rows(missed: int, turns: Sequence[_Turn], *, full_join: bool) -> Iterator[R
     longest = {name: max(turn.waits[name] for turn in turns) for name in turns[0].waits}
     failures = sum(turn.failures for turn in turns)
     yield row(
-        f"{name}.{missed}.wait",
-        f"longest wait of a client meanwhile ({missed} keys{after})",
+        f"catch_up.{missed}.wait",
+        f"longest wait of a client meanwhile ({missed} keys)",
         max(longest.values()),
         unit=" ms",
-        at_most=WAIT_FULL_JOIN_TARGET_MS if full_join else WAIT_TARGETS_MS.get(missed),
+        at_most=WAIT_TARGETS_MS.get(missed),
         besides=", ".join(f"{kind} {ms:.0f} ms" for kind, ms in longest.items())
         + f"; {failures} requests failed",
-    )
-    yield row(
-        f"{name}.{missed}.rss",
-        f"memory of the replica that caught up ({missed} keys{after})",
-        median([turn.rss_mib[0] for turn in turns]),
-        unit=" MiB",
-        besides=f"of one that served {median([t.rss_mib[1] for t in turns]):.0f} MiB",
     )
 
 

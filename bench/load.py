@@ -22,11 +22,11 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from resource import RUSAGE_CHILDREN, getrusage
 
-from twisted_kvs.slots import WHOLE, SlotRange
+from twisted_kvs.slots import SlotRange
 
 from .observing import cpu_s
 from .processes import Node, RunFailed
-from .wire import batch_request, get_request, key_path, put_request, with_header
+from .wire import batch_request, get_request, key_path, put_request
 
 STUCK_S = 30
 """How much longer than planned a load may take."""
@@ -76,8 +76,6 @@ class Order:
     connections: int = 32
     together: int = 1
     """Commands in a pipeline, or writes in a batch; each counts as a request."""
-    token: str = ""
-    """The access token; empty: none is sent."""
     tls: bool = False
     payload: str = ""
     """Replaces ``LAST_PAYLOAD`` until there are answers."""
@@ -144,7 +142,7 @@ def fill(node: Node, keys: int = 10_000) -> None:
             client.succeed(request)
 
 
-def prepare(order: Order, share: SlotRange = WHOLE) -> list[bytes]:
+def _prepare(order: Order, share: SlotRange) -> list[bytes]:
     """Return HTTP requests for keys in random order, with values of 100 bytes."""
     assert not isinstance(order.request, str)
     rng = random.Random()
@@ -153,27 +151,21 @@ def prepare(order: Order, share: SlotRange = WHOLE) -> list[bytes]:
     values = [(key, value_text(rng, 100)) for key in keys]
     if order.together > 1:
         starts = range(0, len(values), order.together)
-        requests = [batch_request(values[at : at + order.together]) for at in starts]
-    else:
-        requests = [order.request(key, value) for key, value in values]
-    if order.token:
-        header = f"Authorization: Bearer {order.token}"
-        return [with_header(request, header) for request in requests]
-    return requests
+        return [batch_request(values[at : at + order.together]) for at in starts]
+    return [order.request(key, value) for key, value in values]
 
 
-def start(order: Order, requests: Sequence[bytes] = ()) -> Callable[[], Outcome]:
+def start(order: Order) -> Callable[[], Outcome]:
     """
     Start an HTTP load, and wait for the end of its warm-up.
 
-    :param requests: from ``prepare``, if the load must start without delay.
     :returns: a function that stops it, to be called after the time of the order.
     """
     server, shares = order.servers[0], SlotRange.all_of(order.groups)
     stem = f"requests-{server.address.port}"
     files = [server.sandbox.directory / f"{stem}-{one.number}" for one in shares]
     for share, file in zip(shares, files, strict=True):
-        file.write_bytes(b"\0".join(requests or prepare(order, share)))
+        file.write_bytes(b"\0".join(_prepare(order, share)))
     host, port = server.address
     connections = order.connections * order.groups
     arguments = [

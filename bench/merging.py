@@ -104,12 +104,8 @@ def _time_ms(node: Node, line: RedisLine, command: str) -> float:
     return 1000 * (node.until("reply", lambda: line.succeed(request, 1))[0] - began)
 
 
-def others_wait(
-    name: str,
-    what: str,
-    nodes: list[Node],
-    work: Callable[[], object],
-    at_most_ms: float = WAIT_TARGET_MS,
+def _others_wait(
+    name: str, what: str, nodes: list[Node], work: Callable[[], object]
 ) -> Row:
     """Time the reads of another key at each node, from its first reply on."""
 
@@ -130,7 +126,7 @@ def others_wait(
         f"longest wait of other clients {what}",
         max(max(one[1:]) for one in waits_ms),
         unit=" ms",
-        at_most=at_most_ms,
+        at_most=WAIT_TARGET_MS,
         besides=f"{sum(map(len, waits_ms))} reads; the first at each node does not "
         f"count, and took up to {shown(max(one[0] for one in waits_ms))} ms",
     )
@@ -145,7 +141,7 @@ def _first_rank(event: str, nodes: list[Node], plan: Plan) -> Iterator[Row]:
             ranks_ms.append(_time_ms(nodes[0], line, command))
         time.sleep(plan.ahead_s)
 
-    yield others_wait(f"merging.wait_{event}", f"after a {event}", nodes, work)
+    yield _others_wait(f"merging.wait_{event}", f"after a {event}", nodes, work)
     wait_idle(nodes)
     what = f"first ZRANK after a {event}, {plan.large} members"
     yield row(f"merging.first_{event}", what, ranks_ms[0], unit=" ms")
@@ -165,7 +161,7 @@ def _by_size(nodes: list[Node], plan: Plan) -> Iterator[Row]:
             at_most=TARGET if name != "hget" else None,
         )
     loads = [order(form, plan.large) for form in (READS | WRITES).values()]
-    yield others_wait(
+    yield _others_wait(
         "merging.wait_load", "beside these", nodes, lambda: list(map(run, loads))
     )
 

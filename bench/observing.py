@@ -36,12 +36,6 @@ def tree_cpu_s(pid: int) -> float:
     return spent_s
 
 
-def written_bytes() -> int:
-    """Return how many bytes this process has passed to the system to write."""
-    lines = Path("/proc/self/io").read_text().splitlines()
-    return int(dict(line.split(": ") for line in lines)["wchar"])
-
-
 def rss_bytes(pid: int) -> int:
     """
     Tell how much memory a process has resident.

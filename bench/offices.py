@@ -20,9 +20,9 @@ from twisted_kvs.links.link_file import LinkFile
 from .processes import READY_S, Node, Sandbox, start_node
 from .slow_line import SlowLine
 from .tls import MAKE_CERTIFICATE
-from .tokens import SECRET
 from .wire import Client, RedisLine, get_request, pipeline, with_header
 
+SECRET = "only for this benchmark, on loopback".replace(" ", "-")
 TOKEN = encode_token(
     AccessToken("bench", frozenset({"read", "write"}), "", 2**32), SECRET.encode()
 )

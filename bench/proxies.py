@@ -31,7 +31,7 @@ QUICK = Plan(turns=2, seconds=0.5)
 
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure with each number of connections."""
-    replica, proxy = start_proxied(sandbox)
+    replica, proxy = _start_proxied(sandbox)
     fill(replica)
     for connections, at_most in TARGETS.items():
         orders = {
@@ -49,7 +49,7 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
         )
 
 
-def start_proxied(sandbox: Sandbox) -> tuple[Node, Node]:
+def _start_proxied(sandbox: Sandbox) -> tuple[Node, Node]:
     """Start a replica and a proxy, and wait until the proxy knows that it serves."""
     view = sandbox.addresses(2)
     replica, proxy = (

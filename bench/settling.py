@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from contextlib import closing
 
-from .processes import Node, status
+from .processes import Node
 from .wire import RedisLine, pipeline
 
 IDLE_CORES, IDLE_S = 0.1, 0.5
@@ -32,15 +32,3 @@ def wait_idle(nodes: list[Node]) -> None:
         return spent < IDLE_CORES * IDLE_S or None
 
     nodes[0].until("rest", is_idle, within_s=BUSY_S)
-
-
-def until_compacted(node: Node, versions: int) -> None:
-    """Wait until the node stores so many versions, and none of them has a past."""
-    with node.client() as client:
-
-        def compacted() -> bool | None:
-            found = status(client)
-            is_settled = found.floor == found.version_vector
-            return (is_settled and found.versions == versions) or None
-
-        node.until("end of compaction", compacted, within_s=BUSY_S, every_s=0.25)

@@ -72,8 +72,7 @@ from twisted_kvs.links.shop.transfer import World
 from twisted_kvs.peers.sockets.tls import PATIENT
 from twisted_kvs.web.link_api import GZIP, PATH
 
-from .offices import ADDED, token_of
-from .tokens import SECRET
+from .offices import ADDED, SECRET, token_of
 from .wire import http_request, with_header
 
 CUT_S = 2.0

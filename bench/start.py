@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from .churn import directory_bytes
 from .load import Order, get, key_name, put, run
 from .observing import median
 from .preload import Contents, make_stores
@@ -36,7 +35,7 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     address = sandbox.address()
     contents = Contents(keys=plan.keys)
     (full,) = make_stores(sandbox.directory, [address], contents, holders=1)
-    store_bytes = directory_bytes(full)
+    store_bytes = sum(path.stat().st_size for path in full.iterdir() if path.is_file())
     request = get_request(key_path(key_name(plan.keys - 1)))
     times: dict[int, list[float]] = {0: [], plan.keys: []}
     memory: dict[int, list[float]] = {0: [], plan.keys: []}

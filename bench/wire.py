@@ -76,11 +76,6 @@ def batch_request(values: Iterable[tuple[str, str]]) -> bytes:
     return http_request("POST", "/v1/batch", body, JSON)
 
 
-def delete_request(path: str) -> bytes:
-    """Write a DELETE that has read nothing."""
-    return http_request("DELETE", path, b"")
-
-
 def key_path(key: str) -> str:
     """Tell the path of a key."""
     return "/kv-store/" + quote(key)

@@ -1,5 +1,5 @@
 """
-Durable writes: against etcd, and those that applications make against plain ones.
+Durable PUTs against etcd and the last release, and the Python client against PUTs.
 
 Each kind of write has a node of its own, so that it does not pay for what another kind
 has left to compact.
@@ -15,8 +15,9 @@ from functools import partial
 from twisted_kvs.client.connections.nodes import Nodes, parse_nodes
 from twisted_kvs.client.protocol import calls
 from twisted_kvs.client.protocol.session import Send, Session
+from twisted_kvs.core.formats.protocol import LAST_RELEASE
 
-from .alternatives import etcd_put, start_etcd
+from .alternatives import etcd_put, start_etcd, unpack_release
 from .load import LAST_PAYLOAD, REDIS_SET, Order, fill, put
 from .pairs import Pairs, alternate
 from .processes import Node, Sandbox, installed, start_node, start_replicas
@@ -46,6 +47,7 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure one comparison after the other."""
     for count in ETCD_TARGETS:
         yield _against_etcd(sandbox, count, plan)
+    yield _against_release(sandbox, plan)
     nodes = [start_node(sandbox) for _ in range(3)]
     for node in nodes:
         fill(node, plan.keys)
@@ -72,6 +74,21 @@ def _against_etcd(sandbox: Sandbox, count: int, plan: Plan) -> Row:
         server.kill()
     pairs = Pairs(outcomes["ours"], outcomes["etcd"], "etcd")
     return pairs.rate(name, what, at_least=ETCD_TARGETS[count])
+
+
+def _against_release(sandbox: Sandbox, plan: Plan) -> Row:
+    ours, theirs = (
+        primary_first(start_replicas(sandbox, redis=True, settings=settings))
+        for settings in ({}, {"PYTHONPATH": str(unpack_release(sandbox))})
+    )
+    for nodes in ours, theirs:
+        fill(nodes[0], plan.keys)
+    orders = {"ours": _order(ours, put, plan), "theirs": _order(theirs, put, plan)}
+    outcomes = alternate(orders, plan.turns)
+    for node in *ours, *theirs:
+        node.kill()
+    pairs = Pairs(outcomes["ours"], outcomes["theirs"], LAST_RELEASE)
+    return pairs.rate("writes.release_3", "PUT, 32 connections, nodes: 3")
 
 
 def _client(nodes: list[Node], plan: Plan) -> Iterator[Row]:
