@@ -49,7 +49,7 @@ from .width.plans import FAMILIES, QUIET_S, Plan, part_names
 from .wire import BrokenAnswer
 
 # Each module has ``measure``, a ``Plan`` whose defaults are a full run, and ``QUICK``.
-# Some also have the plan ``PUBLISHED``.
+# One may also have the plan ``PUBLISHED``.
 MEASUREMENTS = {
     "width": width,
     "latency": latency,

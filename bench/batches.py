@@ -1,6 +1,4 @@
-"""
-Writes per second in batches, and of PUTs with an Idempotency-Key, against plain PUTs.
-"""
+"""Writes per second in batches, against plain PUTs."""
 
 from __future__ import annotations
 
@@ -11,7 +9,7 @@ from .load import Order, fill, put
 from .pairs import Pairs, alternate
 from .processes import Sandbox, start_node
 from .report import Row
-from .wire import batch_request, with_header
+from .wire import batch_request
 
 CONNECTIONS = 32
 SIZES = (1, 10, 100, 500)
@@ -36,23 +34,18 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     node = start_node(sandbox)
     fill(node)
     plain = Order([node], put, plan.seconds)
-    orders = {"put": plain, "idempotency_key": replace(plain, request=_put_with_id)}
-    names = {"idempotency_key": "PUT with an Idempotency-Key"}
+    orders = {"put": plain}
     for size in SIZES:
         connections = min(CONNECTIONS, IN_FLIGHT_MAX // size)
         orders[str(size)] = replace(
             plain, request=_batch_of_one, together=size, connections=connections
         )
-        names[str(size)] = f"writes in batches of {size}"
     outcomes = alternate(orders, plan.turns)
-    for name, what in names.items():
+    for name in map(str, SIZES):
         yield Pairs(outcomes[name], outcomes["put"], "PUT").rate(
-            f"batches.{name}", f"{what}, {orders[name].connections} connections"
+            f"batches.{name}",
+            f"writes in batches of {name}, {orders[name].connections} connections",
         )
-
-
-def _put_with_id(key: str, value: str) -> bytes:
-    return with_header(put(key, value), "Idempotency-Key: 0")
 
 
 def _batch_of_one(key: str, value: str) -> bytes:

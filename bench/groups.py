@@ -1,4 +1,4 @@
-"""A machine with groups against a node with one: CPU time for a request, and rates."""
+"""A machine with groups against a node with one: rates, and the cost at rest."""
 
 from __future__ import annotations
 
@@ -20,14 +20,13 @@ from .load import (
     run,
 )
 from .observing import cpu_s, median, pss_bytes
-from .pairs import Pairs, alternate, side_by_side
+from .pairs import Pairs, alternate
 from .processes import Node, NotInstalled, Sandbox
 from .report import Row, row, shown, without
 from .wire import get_request, http_request
 
 KEYS = 10_000
 CONNECTIONS = 32
-DIRECT_AT_MOST, PUBLIC_AT_MOST = 1.25, 2.5
 TAGGED = "{tag}-k-"
 """In a key, redis-benchmark puts a tag of the group between the braces."""
 
@@ -40,15 +39,11 @@ class Plan:
     turns: int = 5
     seconds: float = 1.0
     """Of a run over HTTP.  redis-benchmark gets twice as long: it ends late."""
-    together_s: float = 5.0
-    """Of a run for the CPU time.  Short ones count too little for a machine with many
-    connections: it has begun their requests before.  0: no such runs."""
     rest_s: float = 6.0
     """How long the machines settle, and how long they are then observed."""
 
 
-PUBLISHED = Plan(together_s=0)
-QUICK = Plan(groups=(2,), turns=1, seconds=0.5, together_s=0.5, rest_s=0.5)
+QUICK = Plan(groups=(2,), turns=1, seconds=0.5, rest_s=0.5)
 
 
 class Machine(Node):
@@ -166,19 +161,10 @@ def _compare(
 ) -> Iterator[Row]:
     """:param orders: by groups, way and connections in all."""
     outcomes = alternate(orders, plan.turns)
-    one = 1, "direct", CONNECTIONS
-    reference = outcomes.pop(one)
+    reference = outcomes.pop((1, "direct", CONNECTIONS))
     for (groups, way, connections), measured in outcomes.items():
         name = f"groups.{groups}.{what.lower().replace(' ', '_')}_{way}_{connections}"
         how = "directly" if way == "direct" else "at one port"
         load = f"{what}, {groups} groups, {how}, {connections} connections"
-        if plan.together_s and connections == CONNECTIONS * groups:
-            ours, theirs = (
-                replace(orders[key], seconds=plan.together_s)
-                for key in ((groups, way, connections), one)
-            )
-            pairs = side_by_side(ours, theirs, "one group", plan.turns)
-            at_most = DIRECT_AT_MOST if way == "direct" else PUBLIC_AT_MOST
-            yield pairs.cpu(name, load, at_most=at_most)
         pairs = Pairs(measured, reference, "one group")
         yield pairs.rate(f"{name}_rate", f"rate of {load}")

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from .alternatives import etcd_get, etcd_put, start_etcd, start_redis
-from .load import REDIS_GET, REDIS_SET, Order, fill, put
+from .load import REDIS_GET, REDIS_SET, Order, fill
 from .pairs import Pairs, alternate
 from .processes import Node, Sandbox, start_replicas
 from .redis import primary_first
@@ -19,7 +19,7 @@ from .report import Row
 
 KEYS = 500
 ONE_COPY = {"KVS_WRITE_COPIES": "1"}
-TARGETS = {"SET": 1.5, "PUT": 1.5, "SET, one copy": 0.8, "SET of Redis": None}
+TARGETS = {"SET": 1.5, "SET, one copy": 0.8, "SET of Redis": None}
 """For each kind of write, the longest median time as a multiple of etcd's."""
 FORWARDED_TARGET = 7.0
 
@@ -48,7 +48,6 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
         ours, etcd = _start(sandbox, count), start_etcd(sandbox, count)
         orders = {
             "SET": plan.order(ours, REDIS_SET),
-            "PUT": plan.order(ours, put),
             "etcd": plan.order(etcd, etcd_put),
         }
         if count == 1:

@@ -118,14 +118,13 @@ def run_at_once(*orders: Order) -> list[Outcome]:
     """Run loads of one kind at the same time; each must have servers of its own."""
     first, commands = orders[0], 0
     if isinstance(first.request, str):
-        # The same number of commands takes each process about the same time.
+        # The same number of commands takes each server about the same time.
         per_s = run(replace(first, seconds=first.warm_s)).per_s
-        processes = sum(order.groups for order in orders)
-        commands = math.ceil(per_s * first.seconds / processes)
+        commands = math.ceil(per_s * first.seconds / len(orders))
 
     def one(order: Order) -> Outcome:
         if isinstance(order.request, str):
-            return _redis_benchmark(order, order.request, commands * order.groups)
+            return _redis_benchmark(order, order.request, commands)
         return run(order)
 
     with ThreadPoolExecutor(len(orders)) as pool:

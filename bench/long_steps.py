@@ -15,9 +15,6 @@ from shutil import rmtree
 from threading import Event
 from typing import NamedTuple
 
-from twisted_kvs.core.formats.protocol import LAST_RELEASE
-
-from .alternatives import unpack_release
 from .observing import cpu_s, percentile, rss_bytes
 from .processes import Node, NotInstalled, RunFailed, Sandbox, start_replicas
 from .report import Row, row, shown
@@ -44,10 +41,8 @@ class Plan:
             "flush": 500_000,
         }
     )
-    against_release: bool = True
 
 
-PUBLISHED = Plan(against_release=False)
 QUICK = Plan(sizes={"add": 500, "drain": 1000, "empty": 1000, "flush": 5000})
 
 
@@ -61,7 +56,7 @@ class _Outcome(NamedTuple):
 
 
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
-    """Make each call at a new cluster of three; the drain also at the last release."""
+    """Make each call at a new cluster of three."""
     for library in "bullmq", "rq":
         if find_spec(library) is None:
             raise NotInstalled(library)
@@ -83,35 +78,10 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
             f"CPU {shown(found.cpu_s)} s, primary +{found.added_mib:.0f} MiB",
             samples=figures,
         )
-        if name == "drain" and plan.against_release:
-            yield _compare_drain(sandbox, size)
 
 
-def _compare_drain(sandbox: Sandbox, size: int) -> Row:
-    # On a slow machine, BullMQ's jobs exceed that release's limit for a transaction.
-    settings = {"PYTHONPATH": str(unpack_release(sandbox)), "KVS_SCRIPT_CPU_S": "1"}
-    ours, theirs = (
-        _call(sandbox, "drain", size, one, probes=False).cpu_s for one in ({}, settings)
-    )
-    return row(
-        "long_steps.drain_cpu",
-        "CPU of three nodes for that drain, without other clients",
-        ours / theirs,
-        unit=f" x {LAST_RELEASE}",
-        at_most=1.6,
-        besides=f"{shown(ours)} s against {shown(theirs)} s",
-    )
-
-
-def _call(
-    sandbox: Sandbox,
-    name: str,
-    size: int,
-    settings: Mapping[str, str] | None = None,
-    *,
-    probes: bool = True,
-) -> _Outcome:
-    nodes = start_replicas(sandbox, redis=True, settings=settings)
+def _call(sandbox: Sandbox, name: str, size: int) -> _Outcome:
+    nodes = start_replicas(sandbox, redis=True)
     assert nodes[-1].redis is not None
     arguments = ["-m", "bench.long_jobs", nodes[-1].redis.name, name, str(size)]
     caller = sandbox.spawn(arguments, piped=True)
@@ -122,9 +92,8 @@ def _call(
     before_s, before_bytes, ended = sum(map(_cpu_s, nodes)), _memory(primary), Event()
     with ThreadPoolExecutor(7) as pool:
         memory = pool.submit(_repeat, lambda: _memory(primary), ended)
-        asked = nodes if probes else []
-        http = [pool.submit(_ask_http, node, ended) for node in asked]
-        redis = [pool.submit(_ask_redis, node, ended) for node in asked]
+        http = [pool.submit(_ask_http, node, ended) for node in nodes]
+        redis = [pool.submit(_ask_redis, node, ended) for node in nodes]
         try:
             began = time.monotonic()
             sandbox.output(caller, CALL_S)

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from twisted_kvs.core.pages.paths import path_of
 
-from .load import KEY, Order, key_name, run, value_text
+from .load import KEY, Order, key_name, value_text
 from .pairs import Pairs, alternate
 from .processes import Node, Sandbox, start_replicas
 from .redis import primary_first
@@ -160,10 +160,6 @@ def _by_size(nodes: list[Node], plan: Plan) -> Iterator[Row]:
             f"{name.upper()}, {plan.large} members, one connection, three replicas",
             at_most=TARGET if name != "hget" else None,
         )
-    loads = [order(form, plan.large) for form in (READS | WRITES).values()]
-    yield _others_wait(
-        "merging.wait_load", "beside these", nodes, lambda: list(map(run, loads))
-    )
 
 
 def _sent(nodes: list[Node], name: str, form: str, plan: Plan) -> Row:

@@ -183,12 +183,11 @@ class Node:
 
     sandbox: Sandbox
     address: Address
-    """Its name; where it also listens, unless ``listens`` says otherwise."""
+    """Its name, and where it listens."""
     directory: Path | None
     """Of its store; None: memory only."""
     view: Sequence[Address] = ()
     replicas: int = 1
-    listens: Address | None = None
     redis: Address | None = None
     """Its Redis port, if it has one."""
     settings: Mapping[str, str] | None = None
@@ -210,9 +209,6 @@ class Node:
             "KVS_DATA_DIR": "" if self.directory is None else str(self.directory),
             **(self.settings or {}),
         }
-        if self.listens is not None:
-            host, port = self.listens
-            settings["KVS_LISTEN"] = f"tcp:{port}:interface={host}"
         if self.redis is not None:
             host, port = self.redis
             settings["KVS_REDIS_LISTEN"] = f"tcp:{port}:interface={host}"
@@ -249,7 +245,7 @@ class Node:
         :raises RunFailed: if none comes; with the end of the log.
         """
         request = request or get_request("/kv-store/get_node_details")
-        with Client(self.listens or self.address) as client:
+        with Client(self.address) as client:
             return self.until(
                 "its first answer", lambda: client.ask(request), every_s=every_s
             )[0]
@@ -289,7 +285,7 @@ class Node:
             self.until("standing 'serving'", serving)
 
     def client(self) -> Client:
-        return Client(self.listens or self.address)
+        return Client(self.address)
 
     def stop(self) -> float:
         """End it in order, if it runs; return how long that took."""
@@ -333,14 +329,9 @@ def start_replicas(
     *,
     redis: bool = False,
     settings: Mapping[str, str] | None = None,
-    prepare: Callable[[list[Address]], None] = lambda view: None,
 ) -> list[Node]:
-    """
-    Start nodes that all hold every key, and wait until they serve.
-
-    :param prepare: may write their stores first.
-    """
-    prepare(view := sandbox.addresses(count))
+    """Start nodes that all hold every key, and wait until they serve."""
+    view = sandbox.addresses(count)
     nodes = [
         Node(
             sandbox,

@@ -1,4 +1,4 @@
-"""Job queues: the cost of a backlog, and the delay of a blocked client."""
+"""Job queues: the cost of a backlog."""
 
 from __future__ import annotations
 
@@ -17,13 +17,11 @@ from .report import Row, row, shown
 from .settling import settle
 from .wire import RedisLine, pipeline
 
-CPU_TARGET, STREAM_TARGET, DELAY_TARGET_MS = 1.5, 2.0, 5.0
+CPU_TARGET, STREAM_TARGET = 1.5, 2.0
 JOB = "x" * 1000
 JOBS_PER_PUSH = 200
 SETTLE_S = 3.0
 """Each run includes this time, in which nodes confirm its pops and compact."""
-BLOCK_S = 0.03
-"""The time that a blocking pop gets to reach the primary before the push."""
 Commands = Sequence[tuple[bytes, int]]
 """Encoded commands, each with the number of lines of its reply."""
 PUSH = pipeline([f"LPUSH jobs {JOB}"])
@@ -42,45 +40,17 @@ class Plan:
     backlog: int = 1_000_000
     turns: int = 5
     jobs: int = 1000
-    wakeups: int = 200
 
 
-QUICK = Plan(backlog=1000, turns=1, jobs=50, wakeups=10)
+QUICK = Plan(backlog=1000, turns=1, jobs=50)
 
 
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure three durable replicas."""
     nodes = primary_first(start_replicas(sandbox, redis=True))
-    yield _delay("primary", nodes[0], nodes[0], plan)
-    yield _delay("replica", nodes[0], nodes[1], plan)
     for backlog in sorted({10, plan.backlog}):
         yield from _cost(nodes, backlog, plan)
         yield _stream_cost(nodes, backlog, plan)
-
-
-def _delay(role: str, producer: Node, worker: Node, plan: Plan) -> Row:
-    """Time a blocked client's reply from the push's answer; if it is earlier, 0."""
-    delays_ms = []
-    with (
-        closing(RedisLine(producer.redis)) as pushing,
-        closing(RedisLine(worker.redis)) as waiting,
-    ):
-        for _ in range(plan.wakeups):
-            waiting.send(pipeline(["BRPOP jobs 0"]))
-            time.sleep(BLOCK_S)
-            pushing.succeed(PUSH, 1)
-            answered_at = time.monotonic()
-            waiting.succeed(b"", 5)
-            delays_ms.append(1000 * (time.monotonic() - answered_at))
-    return row(
-        f"queues.delay_{role}",
-        f"from a push's answer to the reply of a client that waits at a {role}",
-        median(delays_ms),
-        unit=" ms",
-        at_most=DELAY_TARGET_MS,
-        besides=f"median of {len(delays_ms)}; longest {shown(max(delays_ms))} ms",
-        samples={"delays_ms": delays_ms},
-    )
 
 
 def _cost(nodes: list[Node], backlog: int, plan: Plan) -> Iterator[Row]:

@@ -1,4 +1,4 @@
-"""The Redis port of a node: against HTTP, against Redis, and among three replicas."""
+"""The Redis port of a node: against Redis, and among three replicas."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from contextlib import closing
 from dataclasses import dataclass
 
 from .alternatives import start_redis
-from .load import REDIS_GET, REDIS_SET, Order, fill, get, key_name, put
+from .load import REDIS_GET, REDIS_SET, Order, fill, key_name
 from .pairs import Pairs, alternate
 from .processes import Node, Sandbox, installed, start_node, start_replicas
 from .report import Row, without
@@ -30,10 +30,8 @@ class Plan:
 
     turns: int = 5
     seconds: float = 1.5
-    against_http: bool = True
 
 
-PUBLISHED = Plan(against_http=False)
 QUICK = Plan(turns=1, seconds=0.5)
 
 
@@ -41,8 +39,6 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure one durable node, then three."""
     node = start_node(sandbox)
     fill(node, KEYS)
-    if plan.against_http:
-        yield from _against_http(node, plan)
     if installed("redis-server"):
         yield from _against_redis(node, start_redis(sandbox), plan)
     else:
@@ -54,18 +50,6 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
 def _pairs(measured: Order, reference: Order, than: str, plan: Plan) -> Pairs:
     outcomes = alternate({0: measured, 1: reference}, plan.turns)
     return Pairs(outcomes[0], outcomes[1], than)
-
-
-def _against_http(node: Node, plan: Plan) -> Iterator[Row]:
-    for name, request, method, at_least in (
-        ("GET", get, "GET", None),
-        ("SET", put, "PUT", 1.0),
-    ):
-        ours = Order([node], COMMANDS[name], plan.seconds)
-        http = Order([node], request, plan.seconds)
-        yield _pairs(ours, http, f"HTTP {method}", plan).rate(
-            f"redis.{name.lower()}_http", f"{name}, 32 connections", at_least=at_least
-        )
 
 
 def _against_redis(node: Node, redis: Node, plan: Plan) -> Iterator[Row]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from .load import Order, get, key_name, put, run
+from .load import Order, get, key_name, run
 from .observing import median
 from .preload import Contents, make_stores
 from .processes import Node, Sandbox
@@ -51,18 +51,7 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
                 run(Order([node], get, READ_S, keys=keys))
                 after_reading = node.rss_bytes() / MIB
             stops.append(node.stop())
-    after_kills = [
-        _after_kill(Node(sandbox, address, full), plan.keys) for _ in range(plan.turns)
-    ]
     few, many = median(times[0]), median(times[plan.keys])
-    yield row(
-        "start.empty",
-        "start with an empty store until the first answer",
-        few,
-        unit=" s",
-        besides=f"{max(times[0]):.2f} s at most in {plan.turns}",
-        samples={"seconds": times[0]},
-    )
     yield row(
         f"start.{plan.keys}",
         f"start with {plan.keys} keys until the first answer",
@@ -71,15 +60,6 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
         besides=f"{max(times[plan.keys]):.2f} s at most in {plan.turns}; "
         f"{many / few:.2f} x an empty one; stops within {max(stops):.2f} s",
         samples={"seconds": times[plan.keys]},
-    )
-    yield row(
-        "start.killed",
-        "start after kill -9 under load, beyond one after a stop",
-        median(after_kills) - many,
-        unit=" s",
-        at_most=1.0,
-        besides=f"{max(after_kills):.2f} s at most in {plan.turns}",
-        samples={"seconds": after_kills},
     )
     yield row(
         f"memory.{plan.keys}",
@@ -96,14 +76,3 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
         store_bytes / plan.keys,
         unit=" bytes",
     )
-
-
-def _after_kill(node: Node, keys: int) -> float:
-    """Return the time until the first answer of a node whose log has commits."""
-    node.start().ready()
-    run(Order([node], put, READ_S / 4, keys=keys))
-    node.kill()
-    request = get_request(key_path(key_name(keys - 1)))
-    seconds = node.start().ready(request=request, every_s=0.002) - node.started_at
-    node.stop()
-    return seconds

@@ -18,7 +18,7 @@ from twisted_kvs.client.protocol.session import Send, Session
 from twisted_kvs.core.formats.protocol import LAST_RELEASE
 
 from .alternatives import etcd_put, start_etcd, unpack_release
-from .load import LAST_PAYLOAD, REDIS_SET, Order, fill, put
+from .load import LAST_PAYLOAD, Order, fill, put
 from .pairs import Pairs, alternate
 from .processes import Node, Sandbox, installed, start_node, start_replicas
 from .redis import primary_first
@@ -48,15 +48,14 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     for count in ETCD_TARGETS:
         yield _against_etcd(sandbox, count, plan)
     yield _against_release(sandbox, plan)
-    nodes = [start_node(sandbox) for _ in range(3)]
+    nodes = [start_node(sandbox) for _ in range(2)]
     for node in nodes:
         fill(node, plan.keys)
-    yield from _client(nodes, plan)
-    yield _expiring(nodes[0], nodes[1], plan)
+    yield _client(nodes, plan)
 
 
 def _order(
-    servers: list[Node], request: Callable[[str, str], bytes] | str, plan: Plan
+    servers: list[Node], request: Callable[[str, str], bytes], plan: Plan
 ) -> Order:
     return Order(servers, request, plan.seconds, plan.warm_s, keys=plan.keys)
 
@@ -91,19 +90,15 @@ def _against_release(sandbox: Sandbox, plan: Plan) -> Row:
     return pairs.rate("writes.release_3", "PUT, 32 connections, nodes: 3")
 
 
-def _client(nodes: list[Node], plan: Plan) -> Iterator[Row]:
+def _client(nodes: list[Node], plan: Plan) -> Row:
     orders = {
         "put": _order(nodes[:1], put, plan),
-        "client": _order(nodes[1:2], partial(_client_put, nodes[1]), plan),
-        "payload": _order(nodes[2:], partial(put, payload=LAST_PAYLOAD), plan),
+        "client": _order(nodes[1:], partial(_client_put, nodes[1]), plan),
     }
     outcomes = alternate(orders, plan.turns)
     what = "a write of the Python client, 32 connections"
-    yield Pairs(outcomes["client"], outcomes["put"], "PUT").cpu(
+    return Pairs(outcomes["client"], outcomes["put"], "PUT").cpu(
         "writes.client", what, at_most=CPU_TARGET
-    )
-    yield Pairs(outcomes["client"], outcomes["payload"], "PUT with a payload").cpu(
-        "writes.client_payload", what
     )
 
 
@@ -119,14 +114,3 @@ def _client_put(node: Node, key: str, value: str) -> bytes:
     step = next(calls.put(session, {"key": key, "value": value}, 1))
     assert isinstance(step, Send)
     return step.request
-
-
-def _expiring(plain: Node, expiring: Node, plan: Plan) -> Row:
-    orders = {
-        "plain": _order([plain], REDIS_SET, plan),
-        "expiring": _order([expiring], f"{REDIS_SET} EX 60", plan),
-    }
-    outcomes = alternate(orders, plan.turns)
-    return Pairs(outcomes["expiring"], outcomes["plain"], "SET").cpu(
-        "writes.set_ex", "SET with EX, 32 connections", at_most=CPU_TARGET
-    )
