@@ -14,7 +14,6 @@ from .load import KEY, REDIS_GET, REDIS_SET, Order, fill, get, key_name, put
 from .merging import VALUE
 from .pairs import side_by_side
 from .processes import Node, Sandbox, start_node, start_replicas
-from .redis import primary_first
 from .report import Row
 from .wire import RedisLine, pipeline
 
@@ -93,7 +92,7 @@ def _fill_hashes(node: Node) -> None:
 def _hop(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Let one waiting client use three nodes: the primary, or another replica."""
     ours, theirs = (
-        primary_first(start_replicas(sandbox, redis=True, settings=settings))
+        start_replicas(sandbox, settings=settings)
         for settings in ({}, {"PYTHONPATH": str(plan.checkout)})
     )
     for nodes in ours, theirs:

@@ -11,7 +11,6 @@ from dataclasses import dataclass
 
 from .observing import cpu_s, median, percentile, rss_bytes
 from .processes import Node, Sandbox, start_node, start_replicas
-from .redis import primary_first
 from .report import Row, row
 from .wire import RedisLine, pipeline
 
@@ -35,7 +34,7 @@ QUICK = Plan(writes=8)
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure one durable node, then the primary of three replicas."""
     yield from _rows([start_node(sandbox)], plan)
-    yield from _rows(primary_first(start_replicas(sandbox, redis=True)), plan)
+    yield from _rows(start_replicas(sandbox), plan)
 
 
 def _rows(nodes: list[Node], plan: Plan) -> Iterator[Row]:

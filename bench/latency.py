@@ -14,7 +14,6 @@ from .alternatives import etcd_get, etcd_put, start_etcd, start_redis
 from .load import REDIS_GET, REDIS_SET, Order, fill
 from .pairs import Pairs, alternate
 from .processes import Node, Sandbox, start_replicas
-from .redis import primary_first
 from .report import Row
 
 KEYS = 500
@@ -73,7 +72,7 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
 def _start(
     sandbox: Sandbox, count: int, settings: dict[str, str] | None = None
 ) -> list[Node]:
-    nodes = primary_first(start_replicas(sandbox, count, redis=True, settings=settings))
+    nodes = start_replicas(sandbox, count, settings=settings)
     fill(nodes[0], KEYS)
     return nodes
 

@@ -16,7 +16,14 @@ from threading import Event
 from typing import NamedTuple
 
 from .observing import cpu_s, percentile, rss_bytes
-from .processes import Node, NotInstalled, RunFailed, Sandbox, start_replicas
+from .processes import (
+    Node,
+    NotInstalled,
+    RunFailed,
+    Sandbox,
+    primary_first,
+    start_replicas,
+)
 from .report import Row, row, shown
 from .wire import RedisLine, key_path, pipeline, put_request
 
@@ -81,14 +88,14 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
 
 
 def _call(sandbox: Sandbox, name: str, size: int) -> _Outcome:
-    nodes = start_replicas(sandbox, redis=True)
+    nodes = start_replicas(sandbox)
     assert nodes[-1].redis is not None
     arguments = ["-m", "bench.long_jobs", nodes[-1].redis.name, name, str(size)]
     caller = sandbox.spawn(arguments, piped=True)
     assert caller.stdout is not None
     caller.stdout.readline()
     time.sleep(SETTLE_S)
-    failovers, primary = _failovers(nodes), max(nodes, key=_took_over)
+    failovers, primary = _failovers(nodes), primary_first(nodes)[0]
     before_s, before_bytes, ended = sum(map(_cpu_s, nodes)), _memory(primary), Event()
     with ThreadPoolExecutor(7) as pool:
         memory = pool.submit(_repeat, lambda: _memory(primary), ended)
@@ -116,14 +123,10 @@ def _call(sandbox: Sandbox, name: str, size: int) -> _Outcome:
     )
 
 
-def _took_over(node: Node) -> str:
-    """Return the last line of the log in which a node has become the primary."""
-    lines = node.process.log_text.splitlines()
-    return max([line for line in lines if "is now the primary" in line], default="")
-
-
 def _failovers(nodes: list[Node]) -> list[str]:
-    return list(map(_took_over, nodes))
+    """Return the lines of the logs in which a node has become the primary."""
+    lines = (line for node in nodes for line in node.process.log_text.splitlines())
+    return [line for line in lines if "is now the primary" in line]
 
 
 def _cpu_s(node: Node) -> float:

@@ -16,8 +16,7 @@ from twisted_kvs.core.pages.paths import path_of
 
 from .load import KEY, Order, key_name, value_text
 from .pairs import Pairs, alternate
-from .processes import Node, Sandbox, start_replicas
-from .redis import primary_first
+from .processes import Node, Sandbox, primary_first, start_replicas
 from .report import Row, row, shown
 from .settling import BUSY_S, settle, wait_idle
 from .wire import RedisLine, get_request, pipeline
@@ -55,7 +54,7 @@ QUICK = Plan(turns=1, seconds=0.3, changes=10, ahead_s=1, large=20_000)
 
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure at three replicas."""
-    nodes = primary_first(start_replicas(sandbox, redis=True))
+    nodes = start_replicas(sandbox)
     empty_bytes, rng = nodes[0].rss_bytes(), random.Random(0)
     # The sorted set comes first, so that the memory is that of its order alone.
     _fill(nodes, plan, "ZADD zset", lambda name: f"{rng.randrange(10**6)} {name}")

@@ -20,7 +20,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
@@ -31,7 +31,7 @@ from tests.process.pids import end
 from twisted_kvs.core.status import Status, parse_status
 
 from .observing import children, cpu_s, rss_bytes
-from .wire import Address, BrokenAnswer, Client, get_request
+from .wire import Address, BrokenAnswer, Client, RedisLine, get_request
 
 T = TypeVar("T")
 READY_S = 30.0
@@ -319,7 +319,7 @@ class Node:
 
 def start_node(sandbox: Sandbox, settings: Mapping[str, str] | None = None) -> Node:
     """Start a single durable node with a Redis port, and wait until it serves."""
-    [node] = start_replicas(sandbox, 1, redis=True, settings=settings)
+    [node] = start_replicas(sandbox, 1, settings=settings)
     return node
 
 
@@ -327,10 +327,9 @@ def start_replicas(
     sandbox: Sandbox,
     count: int = 3,
     *,
-    redis: bool = False,
     settings: Mapping[str, str] | None = None,
 ) -> list[Node]:
-    """Start nodes that all hold every key, and wait until they serve."""
+    """Start nodes that all hold every key; return them serving, the primary first."""
     view = sandbox.addresses(count)
     nodes = [
         Node(
@@ -339,14 +338,36 @@ def start_replicas(
             sandbox.directory / str(address.port),
             view=view,
             replicas=count,
-            redis=sandbox.address() if redis else None,
+            redis=sandbox.address(),
             settings=settings,
         ).start()
         for address in view
     ]
     for node in nodes:
         node.until_serving()
-    return nodes
+    return primary_first(nodes)
+
+
+def primary_first(nodes: Sequence[Node]) -> list[Node]:
+    """
+    Wait until all nodes of a cluster name the same primary; return them with it first.
+
+    The node that catches up first becomes the primary, so the view does not tell.
+    """
+
+    def named_by(node: Node) -> Address | None:
+        with closing(RedisLine(node.redis)) as line:
+            found = line.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "kvs")
+        return Address(found[0].decode(), int(found[1])) if found else None
+
+    def agreed() -> Address | None:
+        first, *others = map(named_by, nodes)
+        return first if all(other == first for other in others) else None
+
+    if len(nodes) == 1:
+        return list(nodes)
+    _, primary = nodes[0].until("agreement on the primary", agreed)
+    return sorted(nodes, key=lambda node: node.redis != primary)
 
 
 def status(client: Client) -> Status:

@@ -12,7 +12,6 @@ from .loading import load_lines
 from .observing import median
 from .pairs import spread
 from .processes import Node, Sandbox, start_replicas
-from .redis import primary_first
 from .report import Row, row, shown
 from .settling import settle
 from .wire import RedisLine, pipeline
@@ -47,7 +46,7 @@ QUICK = Plan(backlog=1000, turns=1, jobs=50)
 
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure three durable replicas."""
-    nodes = primary_first(start_replicas(sandbox, redis=True))
+    nodes = start_replicas(sandbox)
     for backlog in sorted({10, plan.backlog}):
         yield from _cost(nodes, backlog, plan)
         yield _stream_cost(nodes, backlog, plan)

@@ -11,7 +11,7 @@ from .load import REDIS_GET, REDIS_SET, Order, fill, key_name
 from .pairs import Pairs, alternate
 from .processes import Node, Sandbox, installed, start_node, start_replicas
 from .report import Row, without
-from .wire import Address, RedisLine, pipeline
+from .wire import RedisLine, pipeline
 
 KEYS = 10_000
 COMMANDS = {"GET": REDIS_GET, "SET": REDIS_SET}
@@ -44,7 +44,7 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     else:
         yield without("redis.redis", "GET and SET, against Redis", "redis-server")
     node.stop()
-    yield from _hop(start_replicas(sandbox, redis=True), plan)
+    yield from _hop(start_replicas(sandbox), plan)
 
 
 def _pairs(measured: Order, reference: Order, than: str, plan: Plan) -> Pairs:
@@ -74,17 +74,8 @@ def _against_redis(node: Node, redis: Node, plan: Plan) -> Iterator[Row]:
             )
 
 
-def primary_first(nodes: list[Node]) -> list[Node]:
-    """Return the nodes of a cluster, beginning with the primary."""
-    with closing(RedisLine(nodes[0].redis)) as line:
-        host, port = line.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "kvs")
-    primary = Address(host.decode(), int(port))
-    return sorted(nodes, key=lambda node: node.redis != primary)
-
-
 def _hop(nodes: list[Node], plan: Plan) -> Iterator[Row]:
     """Load a replica that forwards its commands, and the primary."""
-    nodes = primary_first(nodes)
     fill(nodes[0], 500)
     for name, command in COMMANDS.items():
         hop, direct = (

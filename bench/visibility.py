@@ -1,7 +1,7 @@
 """
 How long a write takes until a read sees it on all three replicas.
 
-Each sample is a key of its own, written at one replica; reads without a payload ask all
+Each sample is a key of its own, written at the primary; reads without a payload ask all
 three for it, again and again, from the moment when the write is sent.
 """
 

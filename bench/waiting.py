@@ -18,8 +18,7 @@ from twisted_kvs.core.formats.protocol import LAST_RELEASE
 from .alternatives import start_redis, unpack_release
 from .observing import cpu_s, median
 from .pairs import spread
-from .processes import Node, RunFailed, Sandbox, start_replicas
-from .redis import primary_first
+from .processes import Node, RunFailed, Sandbox, primary_first, start_replicas
 from .report import Row, row, shown, without
 from .wire import get_request
 
@@ -107,8 +106,7 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
         # Last, so that the turns follow its long warm-up at once.
         "early": {"KVS_REDIS_COMMIT_MS": "50"},
     }.items():
-        nodes = start_replicas(sandbox, redis=True, settings=settings)
-        servers[name] = primary_first(nodes)
+        servers[name] = start_replicas(sandbox, settings=settings)
     for load in plan.loads:
         if load == "set" or (find_spec(load) and find_spec("redis")):
             yield from _compare(sandbox, load, servers, plan)
@@ -127,7 +125,7 @@ def _compare(
         client.take_turn()
     for name, nodes in servers.items():
         sandbox.end(clients[name].process)
-        if len(nodes) > 1 and primary_first(nodes)[0] is not nodes[0]:
+        if primary_first(nodes)[0] is not nodes[0]:
             raise RunFailed(f"the primary has changed: {load}, {SERVERS[name]}")
     for name in SERVERS:
         yield _rate(load, name, clients[name], clients["everysec"].rates)

@@ -20,8 +20,13 @@ from twisted_kvs.core.formats.protocol import LAST_RELEASE
 from .alternatives import etcd_put, start_etcd, unpack_release
 from .load import LAST_PAYLOAD, Order, fill, put
 from .pairs import Pairs, alternate
-from .processes import Node, Sandbox, installed, start_node, start_replicas
-from .redis import primary_first
+from .processes import (
+    Node,
+    Sandbox,
+    installed,
+    start_node,
+    start_replicas,
+)
 from .report import Row, without
 
 ETCD_TARGETS = {1: 1.2, 3: 1.2}
@@ -64,7 +69,7 @@ def _against_etcd(sandbox: Sandbox, count: int, plan: Plan) -> Row:
     name, what = f"writes.etcd_{count}", f"PUT, 32 connections, nodes: {count}"
     if not installed("etcd"):
         return without(name, what, "etcd")
-    ours = primary_first(start_replicas(sandbox, count, redis=True))
+    ours = start_replicas(sandbox, count)
     etcd = start_etcd(sandbox, count)
     fill(ours[0], plan.keys)
     orders = {"ours": _order(ours, put, plan), "etcd": _order(etcd, etcd_put, plan)}
@@ -77,7 +82,7 @@ def _against_etcd(sandbox: Sandbox, count: int, plan: Plan) -> Row:
 
 def _against_release(sandbox: Sandbox, plan: Plan) -> Row:
     ours, theirs = (
-        primary_first(start_replicas(sandbox, redis=True, settings=settings))
+        start_replicas(sandbox, settings=settings)
         for settings in ({}, {"PYTHONPATH": str(unpack_release(sandbox))})
     )
     for nodes in ours, theirs:

@@ -12,8 +12,7 @@ from resource import RUSAGE_CHILDREN, getrusage
 
 from ..alternatives import start_redis
 from ..observing import tree_cpu_s
-from ..processes import Node, Sandbox, start_replicas
-from ..redis import primary_first
+from ..processes import Node, Sandbox, primary_first, start_replicas
 from ..wire import JSON, BrokenAnswer, RedisLine
 
 REPLY_S = 600.0
@@ -36,7 +35,7 @@ class Store:
         self._servers = (
             [start_redis(sandbox)]
             if self.is_redis
-            else start_replicas(sandbox, nodes, redis=True, settings=self._settings)
+            else start_replicas(sandbox, nodes, settings=self._settings)
         )
         self.line = self._connect()
         if self.is_redis:
@@ -49,8 +48,6 @@ class Store:
 
     def _connect(self) -> RedisLine:
         def connect() -> RedisLine:
-            if not self.is_redis:
-                self._servers = primary_first(self._servers)
             line = RedisLine(self.primary.redis, REPLY_S)
             # This also starts the Lua process, which no job should pay for.
             line.call("EVAL", "return redis.call('DEL', 'none')", 0)
@@ -68,6 +65,7 @@ class Store:
             node.start()
         for node in self._servers:
             node.until_serving()
+        self._servers = primary_first(self._servers)
         self.line = self._connect()
 
     def http(self) -> HTTPConnection:
