@@ -10,7 +10,7 @@ from pathlib import Path
 from tests.process.harness import PROJECT
 
 from .alternatives import unpacked
-from .load import KEY, REDIS_GET, REDIS_SET, Order, fill, get, key_name, put
+from .load import KEY, REDIS_GET, REDIS_SET, Order, fill, get, key_batches, put
 from .merging import VALUE
 from .pairs import side_by_side
 from .processes import Node, Sandbox, start_node, start_replicas
@@ -18,7 +18,9 @@ from .report import Row
 from .wire import RedisLine, pipeline
 
 KEYS, FIELDS = 1000, 10
+INCR = f"INCR count:{KEY}"
 HGET, HSET = f"HGET small:{KEY} f0", f"HSET small:{KEY} f0 {VALUE}"
+WHOLE_HASH = f"HSET small:{KEY} " + " ".join(f"f{at} {VALUE}" for at in range(FIELDS))
 LONG_SET, LONG_KEYS = f"SET long:{KEY} {'v' * 20_000}", 500
 """It overwrites values that a lookup leaves unread."""
 REQUESTS: dict[str, Callable[[str, str], bytes] | str] = {
@@ -28,7 +30,7 @@ REQUESTS: dict[str, Callable[[str, str], bytes] | str] = {
     "HTTP PUT": put,
     "Redis SET": REDIS_SET,
     "Redis SET EX": f"{REDIS_SET} EX 600",
-    "Redis INCR": f"INCR count:{KEY}",
+    "Redis INCR": INCR,
     "Redis HSET": HSET,
     "Redis SET of 20 kB": LONG_SET,
 }
@@ -67,13 +69,17 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     theirs = start_node(sandbox, {"PYTHONPATH": str(plan.checkout)})
     for node in ours, theirs:
         fill(node)
-        _fill_hashes(node)
+        _write_each_key(node, WHOLE_HASH, KEYS)
     for what, request in REQUESTS.items():
         order = Order([ours], request, plan.seconds)
         if request in (HGET, HSET):
             order = replace(order, keys=KEYS)
         elif request == LONG_SET:
             order = replace(order, keys=LONG_KEYS)
+        if request in (INCR, LONG_SET):
+            # Else each node would have the keys that its own load happens to draw.
+            for node in ours, theirs:
+                _write_each_key(node, str(request), order.keys)
         reference = replace(order, servers=[theirs])
         yield side_by_side(order, reference, plan.checkout.name, plan.turns).cpu(
             f"against.{what.lower().replace(' ', '_')}", f"{what}, 32 connections"
@@ -82,11 +88,12 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     yield _lone_set_in_memory(sandbox, plan)
 
 
-def _fill_hashes(node: Node) -> None:
-    fields = " ".join(f"f{at} {VALUE}" for at in range(FIELDS))
+def _write_each_key(node: Node, command: str, keys: int) -> None:
+    """Run a command with a reply of one line for each key that its load can draw."""
     with closing(RedisLine(node.redis)) as line:
-        for number in range(KEYS):
-            line.succeed(pipeline([f"HSET small:{key_name(number)} {fields}"]), 1)
+        for batch in key_batches(keys, 100):
+            commands = [command.replace(KEY, name) for name, _ in batch]
+            line.succeed(pipeline(commands), len(commands))
 
 
 def _hop(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:

@@ -9,14 +9,19 @@ from __future__ import annotations
 import json
 from base64 import b64encode
 from contextlib import closing
+from itertools import chain
 from pathlib import Path
 from shutil import unpack_archive
 
 from tests.process.harness import PROJECT
 from twisted_kvs.core.formats.protocol import LAST_RELEASE
 
+from .load import key_batches
 from .processes import Node, Sandbox
 from .wire import JSON, RedisLine, http_request, pipeline
+
+ETCD_WRITES_MAX = 128
+"""In one transaction, by default."""
 
 
 def etcd_get(key: str, value: str) -> bytes:
@@ -30,12 +35,19 @@ def etcd_put(key: str, value: str) -> bytes:
 
 
 def _etcd_request(call: str, **arguments: str) -> bytes:
-    encoded = {name: b64encode(x.encode()).decode() for name, x in arguments.items()}
-    return http_request("POST", f"/v3/{call}", json.dumps(encoded).encode(), JSON)
+    return _etcd_post(call, _encoded(**arguments))
 
 
-def start_etcd(sandbox: Sandbox, members: int = 1) -> list[Node]:
-    """Start a cluster of etcd; return its members, the leader first."""
+def _encoded(**arguments: str) -> dict[str, str]:
+    return {name: b64encode(x.encode()).decode() for name, x in arguments.items()}
+
+
+def _etcd_post(call: str, body: object) -> bytes:
+    return http_request("POST", f"/v3/{call}", json.dumps(body).encode(), JSON)
+
+
+def start_etcd(sandbox: Sandbox, members: int, *, keys: int) -> list[Node]:
+    """Start etcd with the keys of ``fill``; return its members, the leader first."""
     clients, peers = sandbox.addresses(members), sandbox.addresses(members)
     cluster = ",".join(f"{peer.port}=http://{peer.name}" for peer in peers)
     nodes = []
@@ -52,7 +64,12 @@ def start_etcd(sandbox: Sandbox, members: int = 1) -> list[Node]:
         arguments = [f"--{name}={value}" for name, value in options.items()]
         nodes.append(Node(sandbox, client, None).start_other("etcd", arguments))
     leads = {node.address: _leads(node) for node in nodes}
-    return sorted(nodes, key=lambda node: not leads[node.address])
+    nodes.sort(key=lambda node: not leads[node.address])
+    with nodes[0].client() as leader:
+        for batch in key_batches(keys, ETCD_WRITES_MAX):
+            puts = [{"request_put": _encoded(key=k, value=v)} for k, v in batch]
+            leader.succeed(_etcd_post("kv/txn", {"success": puts}))
+    return nodes
 
 
 def unpack_release(sandbox: Sandbox) -> Path:
@@ -72,8 +89,10 @@ def checkout_name(checkout: Path) -> str:
     return LAST_RELEASE if checkout.is_file() else checkout.name
 
 
-def start_redis(sandbox: Sandbox, appendfsync: str = "always") -> Node:
-    """Start one Redis with an append-only file."""
+def start_redis(
+    sandbox: Sandbox, appendfsync: str = "always", *, keys: int = 0
+) -> Node:
+    """Start one Redis with an append-only file, and the keys of ``fill``."""
     address = sandbox.address()
     node = Node(sandbox, address, None, redis=address)
     directory = sandbox.directory / f"redis-{address.port}"
@@ -96,6 +115,9 @@ def start_redis(sandbox: Sandbox, appendfsync: str = "always") -> Node:
             return line.succeed(pipeline(["PING"]), 1)
 
     node.until("first answer", ping)
+    with closing(RedisLine(address)) as line:
+        for batch in key_batches(keys, 500):
+            line.call("MSET", *chain.from_iterable(batch))
     return node
 
 

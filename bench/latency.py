@@ -42,9 +42,9 @@ QUICK = Plan(turns=1, seconds=0.3)
 
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure one node, then three."""
-    redis = [start_redis(sandbox)]
+    redis = [start_redis(sandbox, keys=KEYS)]
     for count in 1, 3:
-        ours, etcd = _start(sandbox, count), start_etcd(sandbox, count)
+        ours, etcd = _start(sandbox, count), start_etcd(sandbox, count, keys=KEYS)
         orders = {
             "SET": plan.order(ours, REDIS_SET),
             "etcd": plan.order(etcd, etcd_put),

@@ -84,19 +84,19 @@ class _Load(NamedTuple):
     lags_s: list[float]
     refused: int
     """How many requests of shops head office has refused or not answered."""
-
-    def __str__(self) -> str:
-        lag_s = median(self.lags_s)
-        return f"{self.percent:.1f} %, {self.memory_mib:.0f} MiB, lag {lag_s:.2f} s"
-
-
-class _Costs(NamedTuple):
-    """What is compared with the last release."""
-
-    load: _Load
     check_s: float
     """The CPU time of one check, which each shop makes once a day."""
-    released: _Load
+    shops: int
+
+    @property
+    def with_checks_percent(self) -> float:
+        return self.percent + 100 * self.shops * self.check_s / DAY_S
+
+    def __str__(self) -> str:
+        return (
+            f"{self.percent:.1f} % without the checks of {self.check_s:.2f} s, "
+            f"{self.memory_mib:.0f} MiB, lag {median(self.lags_s):.2f} s"
+        )
 
 
 class _Fleet:
@@ -135,24 +135,23 @@ def _office(
 
 def measure(sandbox: Sandbox, plan: Plan, parts: Collection[str]) -> Iterator[Row]:
     """Measure those of ``PARTS`` that are among ``parts``."""
-    if "shops" in parts or "shops-hash" in parts:
+    if "shops" in parts:
         release = {"PYTHONPATH": str(unpack_release(sandbox))}
+        released_check_s = _check_s(sandbox, _KEYS, release)
         with _office(sandbox, _KEYS, release) as office:
-            released = _change_prices(_Fleet(office, plan), _KEYS, plan)
+            fleet = _Fleet(office, plan)
+            released = _change_prices(fleet, _KEYS, released_check_s, plan)
+        check_s = _check_s(sandbox, _KEYS)
     if "shops" in parts or "returns" in parts:
         with _office(sandbox, _KEYS) as office:
             fleet = _Fleet(office, plan)
             if "shops" in parts:
-                yield from _steady(fleet, released, plan)
+                load = _change_prices(fleet, _KEYS, check_s, plan)
+                yield from _steady(office, load, released, plan)
             for command in RETURNS if "returns" in parts else ():
                 yield _return(fleet, command, plan)
     if "shops-hash" in parts:
-        prices = _Prices("HSET price:all", "item", plan.fields)
-        with _office(sandbox, prices) as office:
-            check_s = _check_s(office)
-            load = _change_prices(_Fleet(office, plan, "alike"), prices, plan)
-        what = f"{_about(plan)}, in one hash of {plan.fields:,} fields: CPU"
-        yield _cpu_row("hash-cpu", what, _Costs(load, check_s, released), 2, plan)
+        yield _one_hash(sandbox, plan)
     if "operate" in parts:
         with _office(sandbox, _KEYS) as office:
             yield from _operate(office, plan)
@@ -162,17 +161,27 @@ def _about(plan: Plan) -> str:
     return f"{plan.shops} shops and {PRICES_PER_S} prices/s"
 
 
-def _steady(fleet: _Fleet, released: _Load, plan: Plan) -> Iterator[Row]:
-    office = fleet.office
-    load = _change_prices(fleet, _KEYS, plan)
-    with _office(office.sandbox, _KEYS) as alone:
-        with linked_shop(office, pull="constant:") as idle:
-            before, began = idle.line.bytes, time.monotonic()
-            other_writes = _other_writes(office, alone, plan)
-            idle_per_s = (idle.line.bytes - before) / (time.monotonic() - began)
-        check_s = _check_s(alone)
-    costs = _Costs(load, check_s, released)
-    yield _cpu_row("cpu", f"{_about(plan)}: CPU", costs, 1, plan)
+def _steady(office: Node, load: _Load, released: _Load, plan: Plan) -> Iterator[Row]:
+    with (
+        _office(office.sandbox, _KEYS) as alone,
+        linked_shop(office, pull="constant:") as idle,
+    ):
+        before, began = idle.line.bytes, time.monotonic()
+        other_writes = _other_writes(office, alone, plan)
+        idle_per_s = (idle.line.bytes - before) / (time.monotonic() - began)
+    yield row(
+        "links.cpu",
+        f"{_about(plan)}: CPU",
+        load.with_checks_percent / released.with_checks_percent,
+        unit=f" x {LAST_RELEASE}",
+        at_most=1,
+        judged=plan.judged,
+        besides=f"{load}; {LAST_RELEASE}: {released}",
+        samples={
+            "percent": load.with_checks_percent,
+            "released_percent": released.with_checks_percent,
+        },
+    )
     lag = f"median lag (p99 {percentile(load.lags_s, 99):.2f})"
     for name, what, value, unit, limit in (
         ("memory", "memory", load.memory_mib, " MiB", 250),
@@ -198,38 +207,36 @@ def _steady(fleet: _Fleet, released: _Load, plan: Plan) -> Iterator[Row]:
     )
 
 
-def _cpu_row(name: str, what: str, costs: _Costs, at_most: int, plan: Plan) -> Row:
-    load, check_s, released = costs
-    checks = 100 * plan.shops * check_s / DAY_S
+def _one_hash(sandbox: Sandbox, plan: Plan) -> Row:
+    prices = _Prices("HSET price:all", "item", plan.fields)
+    check_s = _check_s(sandbox, prices)
+    with _office(sandbox, prices) as office:
+        load = _change_prices(_Fleet(office, plan, "alike"), prices, check_s, plan)
     return row(
-        f"links.{name}",
-        what,
-        (load.percent + checks) / released.percent,
-        unit=f" x {LAST_RELEASE}",
-        at_most=at_most,
-        judged=plan.judged,
-        besides=f"{load}, and {checks:.2f} % for checks of {check_s:.2f} s; "
-        f"{LAST_RELEASE} with keys: {released}",
-        samples={
-            "percent": load.percent + checks,
-            "released_percent": released.percent,
-            "check_s": check_s,
-            "memory_mib": load.memory_mib,
-            "lag_s": median(load.lags_s),
-        },
+        "links.hash-cpu",
+        f"{_about(plan)}, in one hash of {plan.fields:,} fields: CPU",
+        load.with_checks_percent,
+        unit=" % of a core",
+        besides=str(load),
+        samples={"memory_mib": load.memory_mib, "lag_s": median(load.lags_s)},
     )
 
 
-def _check_s(office: Node) -> float:
+def _check_s(
+    sandbox: Sandbox, prices: _Prices, settings: Mapping[str, str] | None = None
+) -> float:
     """Return the CPU time that a head office without other shops takes for a check."""
-    with linked_shop(office, report_s=CHECK_REPORT_S) as link:
+    with (
+        _office(sandbox, prices, settings) as office,
+        linked_shop(office, report_s=CHECK_REPORT_S) as link,
+    ):
         link.check()  # Else the end of the first copy might count, too.
         before = office.cpu_s()
         link.check()
         return office.cpu_s() - before
 
 
-def _change_prices(fleet: _Fleet, prices: _Prices, plan: Plan) -> _Load:
+def _change_prices(fleet: _Fleet, prices: _Prices, check_s: float, plan: Plan) -> _Load:
     """The value of a price is the time of its write, from which a shop gets its lag."""
     fleet.tell("counts")
     with redis_of(fleet.office) as line:
@@ -244,7 +251,8 @@ def _change_prices(fleet: _Fleet, prices: _Prices, plan: Plan) -> _Load:
     lags_s, refused = fleet.tell("counts")
     if not lags_s:
         raise RunFailed("no price has reached a shop")
-    return _Load(100 * share, fleet.office.rss_bytes() / 2**20, sorted(lags_s), refused)
+    memory_mib = fleet.office.rss_bytes() / 2**20
+    return _Load(100 * share, memory_mib, sorted(lags_s), refused, check_s, plan.shops)
 
 
 def _price(number: int) -> bytes:

@@ -16,7 +16,7 @@ import select
 import signal
 import subprocess
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -131,14 +131,19 @@ def run_at_once(*orders: Order) -> list[Outcome]:
         return list(pool.map(one, orders))
 
 
-def fill(node: Node, keys: int = 10_000) -> None:
-    """Write so many keys to a node, in batches."""
+def key_batches(keys: int, size: int) -> Iterator[list[tuple[str, str]]]:
+    """Yield the keys that a store begins with, and their values, in batches."""
     rng = random.Random(0)
+    for first in range(0, keys, size):
+        names = map(key_name, range(first, min(first + size, keys)))
+        yield [(name, value_text(rng, 100)) for name in names]
+
+
+def fill(node: Node, keys: int = 10_000) -> None:
+    """Write so many keys to a node."""
     with node.client() as client:
-        for first in range(0, keys, 500):
-            names = map(key_name, range(first, min(first + 500, keys)))
-            request = batch_request((name, value_text(rng, 100)) for name in names)
-            client.succeed(request)
+        for batch in key_batches(keys, 500):
+            client.succeed(batch_request(batch))
 
 
 def _prepare(order: Order, share: SlotRange) -> list[bytes]:

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import closing
 from dataclasses import dataclass
 
 from .alternatives import start_redis
-from .load import REDIS_GET, REDIS_SET, Order, fill, key_name
+from .load import REDIS_GET, REDIS_SET, Order, fill
 from .pairs import Pairs, alternate
 from .processes import Node, Sandbox, installed, start_node, start_replicas
 from .report import Row, without
-from .wire import RedisLine, pipeline
 
 KEYS = 10_000
 COMMANDS = {"GET": REDIS_GET, "SET": REDIS_SET}
@@ -40,7 +38,7 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     node = start_node(sandbox)
     fill(node, KEYS)
     if installed("redis-server"):
-        yield from _against_redis(node, start_redis(sandbox), plan)
+        yield from _against_redis(node, start_redis(sandbox, keys=KEYS), plan)
     else:
         yield without("redis.redis", "GET and SET, against Redis", "redis-server")
     node.stop()
@@ -53,9 +51,6 @@ def _pairs(measured: Order, reference: Order, than: str, plan: Plan) -> Pairs:
 
 
 def _against_redis(node: Node, redis: Node, plan: Plan) -> Iterator[Row]:
-    with closing(RedisLine(redis.redis)) as line:
-        sets = (f"SET {key_name(number)} {'x' * 100}" for number in range(KEYS))
-        line.succeed(pipeline(sets), KEYS)
     for shape, (connections, together) in SHAPES.items():
         for name, command in COMMANDS.items():
             ours, theirs = (

@@ -70,7 +70,7 @@ def _against_etcd(sandbox: Sandbox, count: int, plan: Plan) -> Row:
     if not installed("etcd"):
         return without(name, what, "etcd")
     ours = start_replicas(sandbox, count)
-    etcd = start_etcd(sandbox, count)
+    etcd = start_etcd(sandbox, count, keys=plan.keys)
     fill(ours[0], plan.keys)
     orders = {"ours": _order(ours, put, plan), "etcd": _order(etcd, etcd_put, plan)}
     outcomes = alternate(orders, plan.turns)
