@@ -16,7 +16,6 @@ from importlib import import_module
 from pathlib import Path
 from types import FrameType, ModuleType
 
-from tests.process.harness import PROJECT
 from twisted_kvs.core.formats.protocol import LAST_RELEASE
 
 from . import (
@@ -40,6 +39,7 @@ from . import (
     waiting,
     writes,
 )
+from .alternatives import release_wheel
 from .observing import machine_cpu_s, machine_line, system_line
 from .processes import NotInstalled, RunFailed, Sandbox
 from .publish import TEMPLATES, blocks
@@ -97,9 +97,10 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument(
         "--against",
         type=_checkout,
-        metavar="DIR",
-        help="compare with a node of another checkout, or of the last release by its "
-        "version: the jobs of 'width' with --only width, else loads of single commands",
+        metavar="OTHER",
+        help="compare with the directory of another checkout, the version of the last "
+        "release, or the Python of another venv, which runs this checkout: the jobs of "
+        "'width' with --only width, else loads of single commands",
     )
     parser.add_argument(
         "--hops",
@@ -155,11 +156,14 @@ def _checkout(given: str) -> Path:
     if Path(given, "twisted_kvs", "tap.py").is_file():
         return Path(given).resolve()
     if given == LAST_RELEASE:
-        [wheel] = PROJECT.glob("tests/releases/*/*.whl")
-        return wheel
+        return release_wheel()
+    if Path(given).is_file() and os.access(given, os.X_OK):
+        # Not resolved: the Python of a venv is a link to one without its packages.
+        return Path(given).absolute()
     # Else the installed package would be measured, without a word.
     raise argparse.ArgumentTypeError(
-        f"{given} is not a checkout of twisted-kvs, or the last release, {LAST_RELEASE}"
+        f"{given} is not a checkout of twisted-kvs, a Python interpreter, or the last "
+        f"release, {LAST_RELEASE}"
     )
 
 

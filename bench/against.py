@@ -1,4 +1,4 @@
-"""A node of this checkout against one of another checkout, or of a release."""
+"""A node of this checkout against one of another checkout, release or interpreter."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from pathlib import Path
 
 from tests.process.harness import PROJECT
 
-from .alternatives import unpacked
+from .alternatives import installation_of
 from .load import KEY, REDIS_GET, REDIS_SET, Order, fill, get, key_batches, put
 from .merging import VALUE
 from .pairs import side_by_side
-from .processes import Node, Sandbox, start_node, start_replicas
+from .processes import OURS, Installation, Node, Sandbox, start_node, start_replicas
 from .report import Row
 from .wire import RedisLine, pipeline
 
@@ -50,7 +50,7 @@ class Plan:
     """What to compare with, and how long."""
 
     checkout: Path = PROJECT
-    """A directory, or the wheel of the last release."""
+    """A directory, the wheel of the last release, or an interpreter."""
     turns: int = 7
     seconds: float = 2.0
     only_hops: bool = False
@@ -61,12 +61,12 @@ QUICK = Plan(turns=1, seconds=0.5)
 
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure one kind of request after the other."""
-    plan = replace(plan, checkout=unpacked(sandbox, plan.checkout))
+    other = installation_of(sandbox, plan.checkout)
     if plan.only_hops:
-        yield from _hop(sandbox, plan)
+        yield from _hop(sandbox, other, plan)
         return
     ours = start_node(sandbox)
-    theirs = start_node(sandbox, {"PYTHONPATH": str(plan.checkout)})
+    theirs = start_node(sandbox, installation=other)
     for node in ours, theirs:
         fill(node)
         _write_each_key(node, WHOLE_HASH, KEYS)
@@ -81,11 +81,11 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
             for node in ours, theirs:
                 _write_each_key(node, str(request), order.keys)
         reference = replace(order, servers=[theirs])
-        yield side_by_side(order, reference, plan.checkout.name, plan.turns).cpu(
+        yield side_by_side(order, reference, other.name, plan.turns).cpu(
             f"against.{what.lower().replace(' ', '_')}", f"{what}, 32 connections"
         )
-    yield from _hop(sandbox, plan)
-    yield _lone_set_in_memory(sandbox, plan)
+    yield from _hop(sandbox, other, plan)
+    yield _lone_set_in_memory(sandbox, other, plan)
 
 
 def _write_each_key(node: Node, command: str, keys: int) -> None:
@@ -96,12 +96,9 @@ def _write_each_key(node: Node, command: str, keys: int) -> None:
             line.succeed(pipeline(commands), len(commands))
 
 
-def _hop(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
+def _hop(sandbox: Sandbox, other: Installation, plan: Plan) -> Iterator[Row]:
     """Let one waiting client use three nodes: the primary, or another replica."""
-    ours, theirs = (
-        start_replicas(sandbox, settings=settings)
-        for settings in ({}, {"PYTHONPATH": str(plan.checkout)})
-    )
+    ours, theirs = (start_replicas(sandbox, installation=one) for one in (OURS, other))
     for nodes in ours, theirs:
         fill(nodes[0], HOP_KEYS)
     for name, (what, request) in HOPS.items():
@@ -109,23 +106,23 @@ def _hop(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
         step = -1 if name.startswith("hop") else 1
         order = Order(ours[::step], request, plan.seconds, keys=HOP_KEYS, connections=1)
         reference = replace(order, servers=theirs[::step])
-        yield side_by_side(order, reference, plan.checkout.name, plan.turns).cpu(
+        yield side_by_side(order, reference, other.name, plan.turns).cpu(
             f"against.{name}", f"{what}, one connection"
         )
     for node in *ours, *theirs:
         node.stop()
 
 
-def _lone_set_in_memory(sandbox: Sandbox, plan: Plan) -> Row:
+def _lone_set_in_memory(sandbox: Sandbox, other: Installation, plan: Plan) -> Row:
     ours, theirs = (
-        start_node(sandbox, {"KVS_DATA_DIR": "", "PYTHONPATH": str(checkout)})
-        for checkout in (PROJECT, plan.checkout)
+        start_node(sandbox, {"KVS_DATA_DIR": ""}, installation=one)
+        for one in (OURS, other)
     )
     for node in ours, theirs:
         fill(node)
     order = Order([ours], REDIS_SET, plan.seconds, connections=1)
     reference = replace(order, servers=[theirs])
-    pairs = side_by_side(order, reference, plan.checkout.name, plan.turns)
+    pairs = side_by_side(order, reference, other.name, plan.turns)
     for node in ours, theirs:
         node.stop()
     return pairs.cpu("against.memory_set", "a SET without a directory, one connection")

@@ -17,7 +17,7 @@ from tests.process.harness import PROJECT
 from twisted_kvs.core.formats.protocol import LAST_RELEASE
 
 from .load import key_batches
-from .processes import Node, Sandbox
+from .processes import READY_S, Installation, Node, Sandbox
 from .wire import JSON, RedisLine, http_request, pipeline
 
 ETCD_WRITES_MAX = 128
@@ -72,21 +72,27 @@ def start_etcd(sandbox: Sandbox, members: int, *, keys: int) -> list[Node]:
     return nodes
 
 
-def unpack_release(sandbox: Sandbox) -> Path:
-    """Return a directory with the last release, for the ``PYTHONPATH`` of a node."""
+def release_wheel() -> Path:
+    """Return the wheel of the last release."""
     [wheel] = PROJECT.glob("tests/releases/*/*.whl")
-    unpack_archive(wheel, release := sandbox.directory / LAST_RELEASE, "zip")
-    return release
+    return wheel
 
 
-def unpacked(sandbox: Sandbox, checkout: Path) -> Path:
-    """Return the directory for what ``--against`` names: a checkout, or the wheel."""
-    return unpack_release(sandbox) if checkout.is_file() else checkout
+def unpack_release(sandbox: Sandbox) -> Installation:
+    """Unpack the last release into a sandbox."""
+    unpack_archive(release_wheel(), release := sandbox.directory / LAST_RELEASE, "zip")
+    return Installation(LAST_RELEASE, release)
 
 
-def checkout_name(checkout: Path) -> str:
-    """Return how a row calls what ``--against`` names."""
-    return LAST_RELEASE if checkout.is_file() else checkout.name
+def installation_of(sandbox: Sandbox, against: Path) -> Installation:
+    """Prepare what ``--against`` names: a checkout, the wheel, or an interpreter."""
+    if against.is_dir():
+        return Installation(against.name, against)
+    if against == release_wheel():
+        return unpack_release(sandbox)
+    asked = sandbox.spawn(["--version"], program=str(against), piped=True)
+    version = sandbox.output(asked, READY_S).decode().strip()
+    return Installation(version, python=str(against))
 
 
 def start_redis(

@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 import select
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field, replace
@@ -38,7 +38,7 @@ from .offices import (
     start_office,
     store,
 )
-from .processes import READY_S, Node, RunFailed, Sandbox
+from .processes import OURS, READY_S, Installation, Node, RunFailed, Sandbox
 from .report import Row, row
 from .wire import BrokenAnswer, Client, get_request, key_path, pipeline, put_request
 
@@ -123,11 +123,11 @@ class _Fleet:
 
 @contextmanager
 def _office(
-    parent: Sandbox, prices: _Prices, settings: Mapping[str, str] | None = None
+    parent: Sandbox, prices: _Prices, installation: Installation = OURS
 ) -> Iterator[Node]:
     """Start a head office with prices; all processes of its sandbox end with it."""
     with Sandbox(parent=parent.directory) as sandbox:
-        office = start_office(sandbox, settings)
+        office = start_office(sandbox, installation=installation)
         names = (f"{prices.prefix}{number}" for number in range(prices.number))
         store(office, prices.command, ((name, "19.99") for name in names))
         yield office
@@ -136,7 +136,7 @@ def _office(
 def measure(sandbox: Sandbox, plan: Plan, parts: Collection[str]) -> Iterator[Row]:
     """Measure those of ``PARTS`` that are among ``parts``."""
     if "shops" in parts:
-        release = {"PYTHONPATH": str(unpack_release(sandbox))}
+        release = unpack_release(sandbox)
         released_check_s = _check_s(sandbox, _KEYS, release)
         with _office(sandbox, _KEYS, release) as office:
             fleet = _Fleet(office, plan)
@@ -223,11 +223,11 @@ def _one_hash(sandbox: Sandbox, plan: Plan) -> Row:
 
 
 def _check_s(
-    sandbox: Sandbox, prices: _Prices, settings: Mapping[str, str] | None = None
+    sandbox: Sandbox, prices: _Prices, installation: Installation = OURS
 ) -> float:
     """Return the CPU time that a head office without other shops takes for a check."""
     with (
-        _office(sandbox, prices, settings) as office,
+        _office(sandbox, prices, installation) as office,
         linked_shop(office, report_s=CHECK_REPORT_S) as link,
     ):
         link.check()  # Else the end of the first copy might count, too.

@@ -17,7 +17,7 @@ from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 from twisted_kvs.links.calls.reports import REPORT_S
 from twisted_kvs.links.link_file import LinkFile
 
-from .processes import READY_S, Node, Sandbox, start_node
+from .processes import OURS, READY_S, Installation, Node, Sandbox, start_node
 from .slow_line import SlowLine
 from .tls import MAKE_CERTIFICATE
 from .wire import Client, RedisLine, get_request, pipeline, with_header
@@ -46,7 +46,12 @@ def token_of(name: str, pull: str = "price:") -> LinkToken:
     return LinkToken.issue(rules, days=90, now=time.time())
 
 
-def start_office(sandbox: Sandbox, settings: Mapping[str, str] | None = None) -> Node:
+def start_office(
+    sandbox: Sandbox,
+    settings: Mapping[str, str] | None = None,
+    *,
+    installation: Installation = OURS,
+) -> Node:
     """Start one node, and wait until it takes writes."""
     if not (sandbox.directory / "auth").exists():
         certificate = f"{MAKE_CERTIFICATE} -addext subjectAltName=IP:{sandbox.host}"
@@ -60,6 +65,7 @@ def start_office(sandbox: Sandbox, settings: Mapping[str, str] | None = None) ->
         sandbox.directory / str(address.port),
         redis=redis,
         settings={**files, "KVS_AUTH_FILE": "auth", **(settings or {})},
+        installation=installation,
     ).start()
     office.until("write", lambda: ask(office, "SET ready 1"))
     return office

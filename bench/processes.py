@@ -26,7 +26,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import TypeVar
 
-from tests.process.harness import NodeProcess, clean_environment
+from tests.process.harness import PROJECT, TWISTD, NodeProcess, clean_environment
 from tests.process.pids import end
 from twisted_kvs.core.status import Status, parse_status
 
@@ -43,6 +43,19 @@ class RunFailed(Exception):
 
 class NotInstalled(Exception):
     """The measurement needs the program that the message names."""
+
+
+@dataclass(frozen=True, slots=True)
+class Installation:
+    """The code that a node runs, and its interpreter."""
+
+    name: str
+    """How a row calls it."""
+    directory: Path = PROJECT
+    python: str = sys.executable
+
+
+OURS = Installation("this checkout")
 
 
 def installed(program: str) -> bool:
@@ -170,8 +183,8 @@ def _kill(server: NodeProcess) -> None:
             end(pid)
 
 
-class _OtherProcess(NodeProcess):
-    """The process of a server that nodes are compared with."""
+class _Process(NodeProcess):
+    """A server whose command begins with its program."""
 
     def command_line(self) -> list[str]:
         return list(self.command)
@@ -192,6 +205,7 @@ class Node:
     """Its Redis port, if it has one."""
     settings: Mapping[str, str] | None = None
     """More of the environment."""
+    installation: Installation = OURS
     process: NodeProcess = field(init=False, repr=False, compare=False)
     """Set by each start."""
     started_at: float = 0.0
@@ -207,12 +221,14 @@ class Node:
             # Nobody is to go elsewhere.
             "KVS_DRAIN_S": "0",
             "KVS_DATA_DIR": "" if self.directory is None else str(self.directory),
+            "PYTHONPATH": str(self.installation.directory),
             **(self.settings or {}),
         }
         if self.redis is not None:
             host, port = self.redis
             settings["KVS_REDIS_LISTEN"] = f"tcp:{port}:interface={host}"
-        return self._serve(NodeProcess(self.sandbox.directory, settings))
+        command = [self.installation.python, *TWISTD, "kvs"]
+        return self._serve(_Process(self.sandbox.directory, settings, command=command))
 
     def start_other(self, program: str, arguments: Sequence[str]) -> Node:
         """
@@ -225,7 +241,7 @@ class Node:
         # The harness names a process and its log after this variable.
         settings, command = {"IPPORT": self.address.name}, [program, *arguments]
         directory = self.sandbox.directory
-        return self._serve(_OtherProcess(directory, settings, command=command))
+        return self._serve(_Process(directory, settings, command=command))
 
     def _serve(self, process: NodeProcess) -> Node:
         self.process, self.started_at = process, time.monotonic()
@@ -317,9 +333,14 @@ class Node:
         return rss_bytes(self.pid)
 
 
-def start_node(sandbox: Sandbox, settings: Mapping[str, str] | None = None) -> Node:
+def start_node(
+    sandbox: Sandbox,
+    settings: Mapping[str, str] | None = None,
+    *,
+    installation: Installation = OURS,
+) -> Node:
     """Start a single durable node with a Redis port, and wait until it serves."""
-    [node] = start_replicas(sandbox, 1, settings=settings)
+    [node] = start_replicas(sandbox, 1, settings=settings, installation=installation)
     return node
 
 
@@ -328,6 +349,7 @@ def start_replicas(
     count: int = 3,
     *,
     settings: Mapping[str, str] | None = None,
+    installation: Installation = OURS,
 ) -> list[Node]:
     """Start nodes that all hold every key; return them serving, the primary first."""
     view = sandbox.addresses(count)
@@ -340,6 +362,7 @@ def start_replicas(
             replicas=count,
             redis=sandbox.address(),
             settings=settings,
+            installation=installation,
         ).start()
         for address in view
     ]

@@ -100,13 +100,10 @@ class _Client:
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure one load after the other at the same servers."""
     servers = {sync: [start_redis(sandbox, sync)] for sync in ("everysec", "always")}
-    for name, settings in {
-        "release": {"PYTHONPATH": str(unpack_release(sandbox))},
-        "default": {},
-        # Last, so that the turns follow its long warm-up at once.
-        "early": {"KVS_REDIS_COMMIT_MS": "50"},
-    }.items():
-        servers[name] = start_replicas(sandbox, settings=settings)
+    servers["release"] = start_replicas(sandbox, installation=unpack_release(sandbox))
+    servers["default"] = start_replicas(sandbox)
+    # Last, so that the turns follow its long warm-up at once.
+    servers["early"] = start_replicas(sandbox, settings={"KVS_REDIS_COMMIT_MS": "50"})
     for load in plan.loads:
         if load == "set" or (find_spec(load) and find_spec("redis")):
             yield from _compare(sandbox, load, servers, plan)

@@ -21,6 +21,7 @@ from .alternatives import etcd_put, start_etcd, unpack_release
 from .load import LAST_PAYLOAD, Order, fill, put
 from .pairs import Pairs, alternate
 from .processes import (
+    OURS,
     Node,
     Sandbox,
     installed,
@@ -82,8 +83,8 @@ def _against_etcd(sandbox: Sandbox, count: int, plan: Plan) -> Row:
 
 def _against_release(sandbox: Sandbox, plan: Plan) -> Row:
     ours, theirs = (
-        start_replicas(sandbox, settings=settings)
-        for settings in ({}, {"PYTHONPATH": str(unpack_release(sandbox))})
+        start_replicas(sandbox, installation=one)
+        for one in (OURS, unpack_release(sandbox))
     )
     for nodes in ours, theirs:
         fill(nodes[0], plan.keys)

@@ -16,12 +16,9 @@ from collections.abc import Generator, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from os.path import commonprefix
-from pathlib import Path
 from typing import NamedTuple
 
-from tests.process.harness import PROJECT
-
-from ..processes import Sandbox
+from ..processes import OURS, Installation, Sandbox
 from .jobs import Job
 from .plans import FAMILIES, Plan
 from .stores import Store
@@ -46,12 +43,12 @@ _Waits = list[Future[None]]
 
 
 def run_families(
-    sandbox: Sandbox, other: Path | None, plan: Plan
+    sandbox: Sandbox, other: Installation | None, plan: Plan
 ) -> Generator[tuple[str, Outcomes], None, None]:
     """
     Yield each family when its jobs have run.  Only one job sends at a time.
 
-    :param other: the directory of the other checkout; None: Redis.
+    :param other: what ``--against`` names; None: Redis.
     """
     left = plan.families
     running: dict[str, Generator[_Waits, None, Outcomes]] = {}
@@ -75,7 +72,7 @@ def run_families(
 
 
 def _run_family(
-    parent: Sandbox, family: str, other: Path | None, plan: Plan
+    parent: Sandbox, family: str, other: Installation | None, plan: Plan
 ) -> Generator[_Waits, None, Outcomes]:
     """Run the jobs up to the last chosen one; yield what the next must wait for."""
     sizes = plan.sizes[-1:] if other else plan.sizes
@@ -107,10 +104,10 @@ def _run_family(
 
 
 def _start_pairs(
-    sandbox: Sandbox, other: Path | None, plan: Plan
+    sandbox: Sandbox, other: Installation | None, plan: Plan
 ) -> list[tuple[Store, Store]]:
     return [
-        (Store(sandbox, PROJECT, plan.nodes), Store(sandbox, other, plan.nodes))
+        (Store(sandbox, OURS, plan.nodes), Store(sandbox, other, plan.nodes))
         for _ in range(plan.pairs)
     ]
 

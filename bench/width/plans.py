@@ -49,7 +49,7 @@ class Plan:
     parts: tuple[str, ...] = ()
     """Families, or jobs as ``FAMILY.JOB``; none: all."""
     checkout: Path | None = None
-    """A directory, or the wheel of the last release; None: compare with Redis."""
+    """A directory, the wheel of the last release, or an interpreter; None: Redis."""
     nodes: int = 1
     pairs: int = 3
     sizes: tuple[int, ...] = (2000, 20_000)

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import closing
+from functools import partial
 
-from ..alternatives import checkout_name, unpacked
+from ..alternatives import installation_of
 from ..observing import median
 from ..pairs import spread
 from ..processes import RunFailed, Sandbox
@@ -30,8 +31,8 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
 
     :raises RunFailed: after the last row, if replies have differed.
     """
-    other = plan.checkout and unpacked(sandbox, plan.checkout)
-    faults = []
+    other = plan.checkout and installation_of(sandbox, plan.checkout)
+    than, faults = other.name if other else "Redis", []
     with closing(run_families(sandbox, other, plan)) as families:
         for family, outcomes in families:
             ratios = {}
@@ -39,7 +40,7 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
                 if fault := difference(job, pairs):
                     faults.append(f"{family}.{job.name or '(untimed)'}: {fault}")
                 elif plan.has(family, job):
-                    yield from (rows := list(_rows(family, job, pairs, plan)))
+                    yield from (rows := list(_rows(family, job, pairs, than, plan)))
                     if job.in_redis and rows[0].value:
                         ratios[job.what] = rows[0].value
             if ratios and plan.has_whole(family) and not other and not faults:
@@ -48,16 +49,21 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
         raise RunFailed("\n  ".join(["replies differ", *faults]))
 
 
-def _rows(family: str, job: Job, pairs: PairsBySize, plan: Plan) -> Iterator[Row]:
+def _rows(
+    family: str, job: Job, pairs: PairsBySize, than: str, plan: Plan
+) -> Iterator[Row]:
     name, what = f"{family}.{job.name}", job.what
+    line = partial(_row, pairs=pairs, than=than, plan=plan)
     if job.until_reply:
-        yield _row(name, f"{what}, until idle", pairs, "idle_us", plan)
-        yield _row(f"{name}_reply", f"{what}, until the reply", pairs, "reply_us", plan)
+        yield line(name, f"{what}, until idle", "idle_us")
+        yield line(f"{name}_reply", f"{what}, until the reply", "reply_us")
     else:
-        yield _row(name, what, pairs, "idle_us", plan)
+        yield line(name, what, "idle_us")
 
 
-def _row(name: str, what: str, pairs: PairsBySize, field: str, plan: Plan) -> Row:
+def _row(
+    name: str, what: str, field: str, *, pairs: PairsBySize, than: str, plan: Plan
+) -> Row:
     """Return the median ratio; for a job that Redis cannot do, the time itself."""
     size = max(pairs)
     ours = {n: [getattr(one.ours, field) for one in pairs[n]] for n in pairs}
@@ -75,7 +81,6 @@ def _row(name: str, what: str, pairs: PairsBySize, field: str, plan: Plan) -> Ro
         besides.append(f"{shown(median(ours[n]))}{against} us at n = {n}")
     if len(pairs) > 1:
         besides.append(f"growth {median(ours[size]) / median(ours[min(pairs)]):.1f}")
-    than = checkout_name(plan.checkout) if plan.checkout else "Redis"
     return row(
         f"{_prefix(plan)}.{name}",
         f"{name}: {what}",

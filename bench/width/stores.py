@@ -7,12 +7,11 @@ import time
 from collections.abc import Iterator
 from contextlib import suppress
 from http.client import HTTPConnection
-from pathlib import Path
 from resource import RUSAGE_CHILDREN, getrusage
 
 from ..alternatives import start_redis
 from ..observing import tree_cpu_s
-from ..processes import Node, Sandbox, primary_first, start_replicas
+from ..processes import OURS, Installation, Node, Sandbox, primary_first, start_replicas
 from ..wire import JSON, BrokenAnswer, RedisLine
 
 REPLY_S = 600.0
@@ -21,21 +20,25 @@ REPLY_S = 600.0
 class Store:
     """New servers, with a connection to the primary."""
 
-    def __init__(self, sandbox: Sandbox, checkout: Path | None, nodes: int) -> None:
+    def __init__(
+        self, sandbox: Sandbox, installation: Installation | None, nodes: int
+    ) -> None:
         """
         Start the servers, and wait until they serve.
 
-        :param checkout: has the code of the nodes and their clients; None: one Redis.
+        :param installation: of the nodes and their clients; None: one Redis.
         """
-        self.is_redis = checkout is None
-        self._sandbox = sandbox
+        self.is_redis = installation is None
+        self._sandbox, self._installation = sandbox, installation or OURS
         # As in an installed package, a program finds its bytecode after its first run.
-        self._settings = {"PYTHONPATH": str(checkout), "PYTHONDONTWRITEBYTECODE": ""}
+        self._settings = {"PYTHONDONTWRITEBYTECODE": ""}
         self._ended_s = self._idle_cores = 0.0
         self._servers = (
             [start_redis(sandbox)]
             if self.is_redis
-            else start_replicas(sandbox, nodes, settings=self._settings)
+            else start_replicas(
+                sandbox, nodes, settings=self._settings, installation=self._installation
+            )
         )
         self.line = self._connect()
         if self.is_redis:
@@ -74,9 +77,14 @@ class Store:
 
     def python(self, *arguments: str) -> bytes:
         """Run a program of the checkout, whose CPU time counts; return its output."""
-        settings = self._settings | {"KVS_NODE": self.primary.address.name}
+        settings = self._settings | {
+            "KVS_NODE": self.primary.address.name,
+            "PYTHONPATH": str(self._installation.directory),
+        }
         before_s = _children_s()
-        program = self._sandbox.spawn(arguments, settings=settings, piped=True)
+        program = self._sandbox.spawn(
+            arguments, program=self._installation.python, settings=settings, piped=True
+        )
         output = self._sandbox.output(program, REPLY_S)
         self._ended_s += _children_s() - before_s
         return output
