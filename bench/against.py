@@ -15,6 +15,7 @@ from .merging import VALUE
 from .pairs import side_by_side
 from .processes import OURS, Installation, Node, Sandbox, start_node, start_replicas
 from .report import Row
+from .settling import until_compacted
 from .wire import RedisLine, pipeline
 
 KEYS, FIELDS = 1000, 10
@@ -94,6 +95,8 @@ def _write_each_key(node: Node, command: str, keys: int) -> None:
         for batch in key_batches(keys, 100):
             commands = [command.replace(KEY, name) for name, _ in batch]
             line.succeed(pipeline(commands), len(commands))
+    # Else the load would pay for it, and more at the node that was written last.
+    until_compacted(node)
 
 
 def _hop(sandbox: Sandbox, other: Installation, plan: Plan) -> Iterator[Row]:

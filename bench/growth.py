@@ -9,11 +9,11 @@ from dataclasses import dataclass
 from .load import Order, key_name, put
 from .loading import bulk_load
 from .pairs import Pairs, alternate
-from .processes import Node, Sandbox, start_node, status
+from .processes import Sandbox, start_node
 from .report import Row
+from .settling import until_compacted
 
 PUT_TARGET = 1.4
-COMPACTED_S = 900.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,7 +37,7 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     for keys in plan.keys, plan.keys // 100:
         node = start_node(sandbox)
         bulk_load(node, map(key_name, random.Random(0).sample(range(keys), keys)))
-        _until_compacted(node)
+        until_compacted(node)
         orders[keys] = Order([node], put, plan.seconds, plan.warm_s, keys=keys)
     many, few = alternate(orders, plan.turns).values()
     yield Pairs(many, few, f"{plan.keys // 100} keys").cpu(
@@ -45,13 +45,3 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
         f"a PUT with {plan.keys} keys, 32 connections",
         at_most=PUT_TARGET if plan.judged else None,
     )
-
-
-def _until_compacted(node: Node) -> None:
-    with node.client() as client:
-
-        def compacted() -> bool | None:
-            found = status(client)
-            return found.floor == found.version_vector or None
-
-        node.until("end of compaction", compacted, within_s=COMPACTED_S, every_s=0.2)

@@ -116,19 +116,18 @@ def run(order: Order) -> Outcome:
 
 def run_at_once(*orders: Order) -> list[Outcome]:
     """Run loads of one kind at the same time; each must have servers of its own."""
-    first, commands = orders[0], 0
-    if isinstance(first.request, str):
-        # The same number of commands takes each server about the same time.
-        per_s = run(replace(first, seconds=first.warm_s)).per_s
-        commands = math.ceil(per_s * first.seconds / len(orders))
-
-    def one(order: Order) -> Outcome:
-        if isinstance(order.request, str):
-            return _redis_benchmark(order, order.request, commands)
-        return run(order)
-
     with ThreadPoolExecutor(len(orders)) as pool:
-        return list(pool.map(one, orders))
+        if not isinstance(orders[0].request, str):
+            return list(pool.map(run, orders))
+        # The same number of commands takes each server about the same time.  All take
+        # part in finding that number, or one alone would have its writes to compact.
+        trials = pool.map(run, [replace(one, seconds=one.warm_s) for one in orders])
+        commands = math.ceil(min(one.per_s for one in trials) * orders[0].seconds)
+
+        def send(order: Order) -> Outcome:
+            return _redis_benchmark(order, str(order.request), commands)
+
+        return list(pool.map(send, orders))
 
 
 def key_batches(keys: int, size: int) -> Iterator[list[tuple[str, str]]]:
