@@ -31,7 +31,7 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
 
     :raises RunFailed: after the last row, if replies have differed.
     """
-    other = plan.checkout and installation_of(sandbox, plan.checkout)
+    other = installation_of(sandbox, plan.checkout) if plan.checkout else None
     than, faults = other.name if other else "Redis", []
     with closing(run_families(sandbox, other, plan)) as families:
         for family, outcomes in families:
