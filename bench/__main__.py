@@ -40,6 +40,7 @@ from . import (
     writes,
 )
 from .alternatives import release_wheel
+from .bytecodes import rows as bytecodes
 from .observing import machine_cpu_s, machine_line, system_line
 from .processes import NotInstalled, RunFailed, Sandbox
 from .publish import TEMPLATES, blocks
@@ -51,6 +52,7 @@ from .wire import BrokenAnswer
 # Each module has ``measure``, a ``Plan`` whose defaults are a full run, and ``QUICK``.
 # One may also have the plan ``PUBLISHED``.
 MEASUREMENTS = {
+    "bytecodes": bytecodes,
     "width": width,
     "latency": latency,
     "waiting": waiting,
@@ -79,7 +81,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
         prog="python -m bench", description="Measure a node and a cluster on loopback."
     )
     parser.add_argument(
-        "--quick", action="store_true", help="smaller numbers, about six minutes"
+        "--quick", action="store_true", help="smaller numbers, a few minutes"
     )
     parser.add_argument(
         "--published",
@@ -99,8 +101,8 @@ def parse(arguments: list[str]) -> argparse.Namespace:
         type=_checkout,
         metavar="OTHER",
         help="compare with the directory of another checkout, the version of the last "
-        "release, or the Python of another venv, which runs this checkout: the jobs of "
-        "'width' with --only width, else loads of single commands",
+        "release, or the Python of another venv, which runs this checkout: in "
+        "'bytecodes' or 'width' if --only names them, else in loads of single commands",
     )
     parser.add_argument(
         "--hops",
@@ -116,11 +118,16 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument(
         "--parts",
         nargs="+",
-        choices=[*links.PARTS, *part_names()],
+        choices=[*bytecodes.PARTS, *links.PARTS, *part_names()],
         metavar="NAME",
-        help="only these parts of 'links' or 'width': "
-        f"{', '.join([*links.PARTS, *FAMILIES])}; or a job of 'width', "
-        "such as lists.lindex",
+        help="only these parts of 'bytecodes', 'links' or 'width': "
+        f"{', '.join([*bytecodes.PARTS, *links.PARTS, *FAMILIES])}; or a job of "
+        "'width', such as lists.lindex",
+    )
+    parser.add_argument(
+        "--by",
+        choices=bytecodes.BREAKDOWNS,
+        help=f"'bytecodes' also lists the {bytecodes.LISTED_MAX} dearest of each part",
     )
     parser.add_argument(
         "--nodes",
@@ -169,7 +176,7 @@ def _checkout(given: str) -> Path:
 
 def _chosen(options: argparse.Namespace) -> Iterator[tuple[str, ModuleType, object]]:
     """Return the measurements to run, each with its name and its plan."""
-    if options.against and "width" not in (options.only or ()):
+    if options.against and {"bytecodes", "width"}.isdisjoint(options.only or ()):
         turns = against.QUICK if options.quick else against.Plan()
         turns = replace(turns, checkout=options.against, only_hops=options.hops)
         yield "against", against, turns
@@ -186,12 +193,14 @@ def _chosen(options: argparse.Namespace) -> Iterator[tuple[str, ModuleType, obje
                 plan = _width_plan(plan, options)
                 if options.parts and not plan.parts:
                     continue
+            if module is bytecodes:
+                plan = replace(plan, checkout=options.against, by=options.by)
             if module is queues and options.backlog:
                 plan = replace(plan, backlog=options.backlog)
             if module is links and options.shops:
                 fleet = replace(plan.fleet, shops=options.shops, judged=False)
                 plan = replace(plan, fleet=fleet)
-            if module is links and options.parts:
+            if module in (bytecodes, links) and options.parts:
                 parts = tuple([one for one in options.parts if one in module.PARTS])
                 if not parts:
                     continue

@@ -15,6 +15,7 @@ import os
 import random
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -31,7 +32,7 @@ from tests.process.pids import end
 from twisted_kvs.core.status import Status, parse_status
 
 from .observing import children, cpu_s, rss_bytes
-from .wire import Address, BrokenAnswer, Client, RedisLine, get_request
+from .wire import Address, BrokenAnswer, Client, Connect, RedisLine, get_request
 
 T = TypeVar("T")
 READY_S = 30.0
@@ -66,18 +67,19 @@ def installed(program: str) -> bool:
 class Sandbox:
     """A directory, addresses and processes that do not outlive the run."""
 
-    def __init__(self, *, parent: Path) -> None:
+    def __init__(self, *, parent: Path, host: str = "") -> None:
         """
         Prepare; nothing is made before it is entered.
 
         :param parent: where the directory of the run is made: the disk that counts.
+        :param host: the loopback address of its servers; by default a random one.
         """
         self._parent = parent
         self._programs: list[subprocess.Popen[bytes]] = []
         self._servers: list[NodeProcess] = []
         # Nobody else listens there, and no outgoing connection takes the ports.
         rng = random.SystemRandom()
-        self.host = f"127.{rng.randrange(64, 250)}.{rng.randrange(250)}.1"
+        self.host = host or f"127.{rng.randrange(64, 250)}.{rng.randrange(250)}.1"
         self._port = 18080
         self.directory: Path
 
@@ -91,6 +93,9 @@ class Sandbox:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
+        self.close()
+
+    def close(self) -> None:
         """End all processes and remove the directory."""
         for program in list(self._programs):
             self.end(program)
@@ -106,10 +111,10 @@ class Sandbox:
     def addresses(self, count: int) -> list[Address]:
         return [self.address() for _ in range(count)]
 
-    def serve(self, server: NodeProcess) -> None:
+    def serve(self, server: NodeProcess, stdin: int = subprocess.DEVNULL) -> None:
         """Start a server, and return at once."""
         self._servers.append(server)
-        server.start()
+        server.start(stdin)
 
     def spawn(
         self,
@@ -213,6 +218,17 @@ class Node:
 
     def start(self) -> Node:
         """Start the process; returns at once."""
+        settings = {"PYTHONPATH": str(self.installation.directory), **self._settings()}
+        command = [self.installation.python, *TWISTD, "kvs"]
+        return self._serve(_Process(self.sandbox.directory, settings, command=command))
+
+    def start_as(self, arguments: Sequence[str], stdin: socket.socket) -> Node:
+        """Start a Python program of this checkout, which is to run the node."""
+        command = [self.installation.python, *arguments]
+        process = _Process(self.sandbox.directory, self._settings(), command=command)
+        return self._serve(process, stdin.fileno())
+
+    def _settings(self) -> dict[str, str]:
         view = self.view or [self.address]
         settings = {
             "K": str(self.replicas),
@@ -221,14 +237,12 @@ class Node:
             # Nobody is to go elsewhere.
             "KVS_DRAIN_S": "0",
             "KVS_DATA_DIR": "" if self.directory is None else str(self.directory),
-            "PYTHONPATH": str(self.installation.directory),
             **(self.settings or {}),
         }
         if self.redis is not None:
             host, port = self.redis
             settings["KVS_REDIS_LISTEN"] = f"tcp:{port}:interface={host}"
-        command = [self.installation.python, *TWISTD, "kvs"]
-        return self._serve(_Process(self.sandbox.directory, settings, command=command))
+        return settings
 
     def start_other(self, program: str, arguments: Sequence[str]) -> Node:
         """
@@ -243,9 +257,9 @@ class Node:
         directory = self.sandbox.directory
         return self._serve(_Process(directory, settings, command=command))
 
-    def _serve(self, process: NodeProcess) -> Node:
+    def _serve(self, process: NodeProcess, stdin: int = subprocess.DEVNULL) -> Node:
         self.process, self.started_at = process, time.monotonic()
-        self.sandbox.serve(process)
+        self.sandbox.serve(process, stdin)
         return self
 
     @property
@@ -344,16 +358,16 @@ def start_node(
     return node
 
 
-def start_replicas(
+def replicas(
     sandbox: Sandbox,
-    count: int = 3,
+    count: int,
     *,
-    settings: Mapping[str, str] | None = None,
-    installation: Installation = OURS,
+    settings: Mapping[str, str] | None,
+    installation: Installation,
 ) -> list[Node]:
-    """Start nodes that all hold every key; return them serving, the primary first."""
+    """Return durable nodes that all hold every key; none is started yet."""
     view = sandbox.addresses(count)
-    nodes = [
+    return [
         Node(
             sandbox,
             address,
@@ -363,15 +377,30 @@ def start_replicas(
             redis=sandbox.address(),
             settings=settings,
             installation=installation,
-        ).start()
+        )
         for address in view
     ]
+
+
+def start_replicas(
+    sandbox: Sandbox,
+    count: int = 3,
+    *,
+    settings: Mapping[str, str] | None = None,
+    installation: Installation = OURS,
+) -> list[Node]:
+    """Start nodes that all hold every key; return them serving, the primary first."""
+    nodes = replicas(sandbox, count, settings=settings, installation=installation)
+    for node in nodes:
+        node.start()
     for node in nodes:
         node.until_serving()
     return primary_first(nodes)
 
 
-def primary_first(nodes: Sequence[Node]) -> list[Node]:
+def primary_first(
+    nodes: Sequence[Node], connect: Connect = socket.create_connection
+) -> list[Node]:
     """
     Wait until all nodes of a cluster name the same primary; return them with it first.
 
@@ -379,7 +408,7 @@ def primary_first(nodes: Sequence[Node]) -> list[Node]:
     """
 
     def named_by(node: Node) -> Address | None:
-        with closing(RedisLine(node.redis)) as line:
+        with closing(RedisLine(node.redis, connect=connect)) as line:
             found = line.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "kvs")
         return Address(found[0].decode(), int(found[1])) if found else None
 

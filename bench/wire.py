@@ -10,7 +10,7 @@ import json
 import socket
 import ssl
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from types import TracebackType
 from typing import Any, NamedTuple
@@ -36,6 +36,10 @@ class Address(NamedTuple):
     def name(self) -> str:
         """As ``ip:port``."""
         return f"{self.host}:{self.port}"
+
+
+Connect = Callable[[Address, float], socket.socket]
+"""Opens a connection, whose calls have a timeout of so many seconds."""
 
 
 class Answer(NamedTuple):
@@ -223,10 +227,11 @@ class RedisLine:
         reply_s: float = REPLY_S,
         *,
         secured: bool = False,
+        connect: Connect = socket.create_connection,
     ) -> None:
         """Connect, with TLS if ``secured``; a reply may take ``reply_s``."""
         assert address is not None, "the server has a Redis port"
-        self._socket = socket.create_connection(address, reply_s)
+        self._socket = connect(address, reply_s)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if secured:
             self._socket = secure(self._socket)

@@ -1,0 +1,1 @@
+"""The bytecodes that three replicas execute for an operation; see ``rows.py``."""
