@@ -2,7 +2,7 @@
 A cluster with a cap and an application at each of two sites.
 
 The size is the number of jobs that both run together in a long partition; the cap grows
-with it, and each site writes five times the cap.  ``bench/absence.py`` uses this, too.
+with it, and each site writes five times the cap.
 """
 
 from __future__ import annotations
