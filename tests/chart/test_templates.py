@@ -66,7 +66,8 @@ def names(objects: Sequence[Object]) -> list[str]:
 def pod(objects: Sequence[Object], kind: str = "StatefulSet") -> Object:
     """Return the specification of the pods that an object makes."""
     spec = only(objects, kind)["spec"]
-    return spec.get("jobTemplate", {"spec": spec})["spec"]["template"]["spec"]
+    found: Object = spec.get("jobTemplate", {"spec": spec})["spec"]["template"]["spec"]
+    return found
 
 
 def pods(objects: Sequence[Object]) -> list[Object]:
@@ -449,7 +450,8 @@ class SecretTests(ChartCase):
         claim["kind"], claim["metadata"]["name"] = "PersistentVolumeClaim", "data-kvs-0"
         self.install([claim])
         self.assert_refused("such as data-kvs-0", QUICK)
-        for change in {"deletionTimestamp": "2027-01-01T00:00:00Z"}, {"labels": {}}:
+        deleted: Object = {"deletionTimestamp": "2027-01-01T00:00:00Z"}
+        for change in deleted, {"labels": {}}:
             self.install([{**claim, "metadata": claim["metadata"] | change}])
             self.assertIn("Secret/kvs", names(self.render(QUICK)))
 
