@@ -450,8 +450,8 @@ class SecretTests(ChartCase):
         claim["kind"], claim["metadata"]["name"] = "PersistentVolumeClaim", "data-kvs-0"
         self.install([claim])
         self.assert_refused("such as data-kvs-0", QUICK)
-        deleted: Object = {"deletionTimestamp": "2027-01-01T00:00:00Z"}
-        for change in deleted, {"labels": {}}:
+        changes: list[Object] = [{"deletionTimestamp": "2027-01-01"}, {"labels": {}}]
+        for change in changes:
             self.install([{**claim, "metadata": claim["metadata"] | change}])
             self.assertIn("Secret/kvs", names(self.render(QUICK)))
 
