@@ -207,11 +207,11 @@ class LookupTests(SynchronousTestCase):
         disk = Disk()
         disk.state = {k: maximal(v for v in history if v.key == k) for k in KEYS}
         outlines = dict(disk.listed("", values=False))
-        self.patch(
-            disk, "versions_of", lambda keys: {k: outlines.get(k, ()) for k in keys}
+        vars(disk).update(
+            versions_of=lambda keys: {k: outlines.get(k, ()) for k in keys},
+            versions=self.fail,
+            load=self.fail,
         )
-        self.patch(disk, "versions", self.fail)
-        self.patch(disk, "load", self.fail)
         pending, keys = PendingSiblings(disk), ["absent", *KEYS, "none"]
         pending.prepare(keys)
         found = [version for key in keys for version in pending.durable(key)]
