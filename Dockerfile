@@ -7,8 +7,8 @@
 # Any image that has Python 3.11 or newer with venv will do as base, and CA certificates
 # where dependencies come from an index.  deploy/base_image.sh makes one where no
 # registry can be reached.
-# The default is the fastest Python for which all locked packages have wheels.
-ARG BASE=python:3.14-slim
+# The default is the fastest Python: see docs/reference/performance.md.
+ARG BASE=python:3.13-slim
 
 FROM ${BASE} AS build
 # Another index than pip's own, for those who have one; not in the image that comes out.

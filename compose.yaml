@@ -31,7 +31,7 @@ x-node: &node
   build:
     context: .
     args:
-      BASE: ${BASE:-python:3.14-slim}
+      BASE: ${BASE:-python:3.13-slim}
   # With groups, the nodes have Redis ports that are not published.
   command:
     - sh
