@@ -33,9 +33,6 @@ FROM_FILE = 'dig (index . 2) (last .) dict ($root.Files.Get "installed" | fromJs
 QUICK = "tls.generate=false"
 """Making the keys takes most of the time."""
 BALANCER, NO_BALANCER = "balancer.enabled=true", "balancer.enabled=false"
-LIMITS = "KVS_BODY_BYTES_IN_FLIGHT_MAX", "KVS_CONNECTIONS_MAX"
-"""The released chart sets these; a node now derives them from its memory."""
-NO_LIMITS = ",".join([f"env.{name}=null" for name in LIMITS])
 Object = dict[str, Any]
 
 
@@ -143,13 +140,13 @@ class ReleasedTests(ChartCase):
             ("a" * 51, f"{QUICK},membersJob=false,imagePullSecrets[0].name=pull"),
             ("kvs", f"{QUICK},podAnnotations.a=b,nodeSelector.c=d,global.team=data"),
         ):
-            old = self.render(values, NO_LIMITS, release=release, chart=RELEASED)
+            old = self.render(values, release=release, chart=RELEASED)
             self.install([])
-            new = self.render(values, NO_BALANCER, release=release)
+            new = self.render(values, release=release)
             self.assertEqual(lasting(new), lasting(old))
             self.install(old)
-            upgraded = self.render(values, NO_BALANCER, release=release)
-            self.assertEqual(upgraded, [*filter(_has_spec, new)])
+            upgraded = self.render(values, release=release)
+            self.assertEqual(upgraded, [one for one in new if one["kind"] != "Secret"])
 
     def test_job_with_the_new_image(self) -> None:
         """The program of the old chart's job finds all that it imports."""
@@ -161,7 +158,7 @@ class ReleasedTests(ChartCase):
 
     def test_variable_that_is_installed_twice(self) -> None:
         """It stays so, because Helm 3 would delete both entries with one of them."""
-        old = self.render(QUICK, "env.K=2", NO_LIMITS, chart=RELEASED)
+        old = self.render(QUICK, "env.K=2", chart=RELEASED)
         # As the chart of 0.3.0 has installed it, and later ones have kept it.
         pod(old)["containers"][0]["env"].insert(2, {"name": "K", "value": "3"})
         self.install(old)
@@ -180,8 +177,6 @@ class ReleasedTests(ChartCase):
         # Values may have been reused since 0.3.0, which had none of these.
         for name in "nameOverride", "fullnameOverride", "site", "backup", "userId":
             del reused[name]
-        for name in LIMITS:
-            del reused["env"][name]
         (self.chart / "values.yaml").write_text(yaml.safe_dump(reused), "utf-8")
         found = [[*filter(_has_spec, self.render(*values))] for values in changes]
         self.assertEqual(found, wanted)

@@ -37,19 +37,19 @@ class ManifestTests(KubernetesCase):
             f"--from-literal={n}={secrets.token_hex()}" for n in ("secrets", "auth")
         )
         self.kubectl("create", "secret", "generic", "kvs", *entries)
+        self.create_certificate()
         released = wheel.with_name("kubernetes.yaml").read_text("utf-8")
 
         with self.step("the last release", nodes=4):
             self.apply(self.with_program(released, wheel))
             self.wait_for_pods()
-            self.start_load("http", tls=False)
+            self.start_load("http")
         self.assertEqual(self.status(0)["protocol"]["speaks"], PROTOCOL_MIN)
 
         files = sorted((PROJECT / "deploy" / "kubernetes").glob("*.yaml"))
         manifests = "---\n".join(file.read_text("utf-8") for file in files)
-        self.create_certificate()
         with self.step("update", nodes=4):
-            self.apply(manifests.replace('value: "require"', 'value: "allow"'))
+            self.apply(manifests)
         self.assertEqual(self.status(0)["protocol"]["version"], PROTOCOL_VERSION)
 
         with self.step("kubectl scale", nodes=5):
