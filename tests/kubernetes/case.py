@@ -109,15 +109,13 @@ class KubernetesCase(SynchronousTestCase):
         items = json.loads(self.kubectl("get", "pods", selected, "-o=json"))["items"]
         return {pod["metadata"]["name"]: pod["metadata"]["uid"] for pod in items}
 
-    def start_load(self, *kinds: str, tls: bool) -> None:
+    def start_load(self, *kinds: str) -> None:
         """Start the pod ``load``, with a token that a node has issued."""
         issue = ("kvs", "token", "--name=load", "--rights=read,write,admin")
         env = {"KVS_TOKEN": self.kubectl("exec", "kvs-0", "--", *issue).strip()}
         files = {"load.py": Path(__file__).with_name("load.py").read_text("utf-8")}
-        if tls:
-            read = ("cat", "/run/tls/ca.crt")
-            files["ca.crt"] = self.kubectl("exec", "kvs-0", "--", *read)
-            env["KVS_CA"] = "/load/ca.crt"
+        files["ca.crt"] = self.kubectl("exec", "kvs-0", "--", "cat", "/run/tls/ca.crt")
+        env["KVS_CA"] = "/load/ca.crt"
         self.clients = [f"{kind}-{how}" for kind in kinds for how in ("kept", "new")]
         for made in (_config_map(files), _load_pod(kinds, env)):
             self.kubectl("create", "--filename=-", given=json.dumps(made))

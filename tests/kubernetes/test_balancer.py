@@ -15,7 +15,7 @@ class BalancerTests(KubernetesCase):
     def test_follows_the_primary(self) -> None:
         """New connections reach it, also when all pods have new addresses."""
         self.install()
-        self.start_load("primary", tls=True)
+        self.start_load("primary")
         self.wait_for_primary(5)
         self.kubectl("rollout", "restart", "statefulset/kvs")
         self.wait_for_pods()

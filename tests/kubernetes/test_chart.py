@@ -19,7 +19,7 @@ class ChartTests(KubernetesCase):
         """
         with self.step("install", nodes=3):
             self.install()
-            self.start_load("http", "redis", tls=True)
+            self.start_load("http", "redis")
         self.check_secured()
         generated = self.secrets()
 
@@ -56,7 +56,7 @@ class ChartTests(KubernetesCase):
             self.upgrade("groups=2")
             self.wait_for_pods()
             self.ports = [8081, 8082]
-            self.start_load("http", tls=True)
+            self.start_load("http")
         for number, key in product(range(3), keys):
             self.assertEqual(self.kvs(number, "get", key).strip(), key)
         refused = self.assertRaises(FailTest, self.upgrade, "groups=1")

@@ -38,7 +38,7 @@ class SiteTests(KubernetesCase):
         names = f"--set=tls.extraNames={{*.kvs.{paris.namespace}.svc}}"
         berlin.install(_site_values("berlin", berlin, paris), names)
         berlin.in_pod(f"{ADMITTED}; kvs put early 1")
-        berlin.start_load("http", "redis", tls=True)
+        berlin.start_load("http", "redis")
 
         seeds = f"--set=site.join={{{','.join(_node_names(berlin))}}}"
         joining = _site_values("paris", paris, berlin), seeds
@@ -49,7 +49,7 @@ class SiteTests(KubernetesCase):
             secret["metadata"] = {"name": name}
             paris.kubectl("create", "--filename=-", given=json.dumps(secret))
         paris.install(*joining)
-        paris.start_load("http", "redis", tls=True)
+        paris.start_load("http", "redis")
         paris.kvs(0, "balance")
 
         paris.kvs(0, "put", "late", "2")
