@@ -60,6 +60,8 @@ micromamba create -qy --always-copy -p "$tmp/python" --relocate-prefix /usr/loca
     -c conda-forge "python=$python"
 rm -r "$root/usr/local" "$tmp/python/conda-meta"
 mv "$tmp/python" "$root/usr/local"
+# Python finds its libraries by itself; they must not replace Debian's for other programs.
+rm "$root/etc/ld.so.conf.d/libc.conf"
 changes=(--change "LABEL $label=$inputs")
 if [ -n "$ca_bundle" ]; then
     install -m 644 "$ca_bundle" "$root/etc/ssl/certs/pip.pem"

@@ -59,7 +59,11 @@ class ManifestTests(KubernetesCase):
         """Create the secret ``kvs-tls``, with a certificate that is its own CA."""
         key, certificate = Path(self.mktemp()), Path(self.mktemp())
         make = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=kvs"
-        command = [*make.split(), "-keyout", str(key), "-out", str(certificate)]
+        # The load checks the name that it dials, and demands a CA's usage.
+        names = "-addext subjectAltName=DNS:kvs-client"
+        usage = "-addext keyUsage=digitalSignature,keyCertSign"
+        command = f"{make} {names} {usage}".split()
+        command += ["-keyout", str(key), "-out", str(certificate)]
         subprocess.run(command, check=True, capture_output=True)
         files = {"tls.crt": certificate, "tls.key": key, "ca.crt": certificate}
         entries = (f"--from-file={name}={path}" for name, path in files.items())
