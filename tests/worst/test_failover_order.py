@@ -1,5 +1,7 @@
 """
 Racing clients see one Redis while the primary changes, and on a busy machine (R30).
+
+The busy machine starves any other test, so this module is in a folder that runs alone.
 """
 
 from __future__ import annotations
@@ -11,11 +13,17 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from threading import Event
 
-from .asking import ask, status, update_view
-from .harness import NodeProcess, free_names, patiently, start_all, wait_until
-from .racing import RACES, Races, Server, demand_one_redis, whole_cluster
-from .redis_servers import RedisServersCase, converse
-from .timing import PATIENCE_S
+from tests.process.asking import ask, status, update_view
+from tests.process.harness import (
+    NodeProcess,
+    free_names,
+    patiently,
+    start_all,
+    wait_until,
+)
+from tests.process.racing import RACES, Races, Server, demand_one_redis, whole_cluster
+from tests.process.redis_servers import RedisServersCase, converse
+from tests.process.timing import PATIENCE_S
 
 RESTARTS = 30
 STREAMS = 2
