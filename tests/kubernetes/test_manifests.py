@@ -59,8 +59,8 @@ class ManifestTests(KubernetesCase):
         """Create the secret ``kvs-tls``, with a certificate that is its own CA."""
         key, certificate = Path(self.mktemp()), Path(self.mktemp())
         make = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=kvs"
-        # The load checks the name that it dials, and demands a CA's usage.
-        names = "-addext subjectAltName=DNS:kvs-client"
+        # Clients check the name that they dial, and demand a CA's usage.
+        names = f"-addext subjectAltName=DNS:kvs-client,DNS:*.kvs.{self.namespace}.svc"
         usage = "-addext keyUsage=digitalSignature,keyCertSign"
         command = f"{make} {names} {usage}".split()
         command += ["-keyout", str(key), "-out", str(certificate)]
