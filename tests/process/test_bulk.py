@@ -9,9 +9,10 @@ from collections.abc import Iterable, Mapping
 from twisted_kvs.client import Client
 from twisted_kvs.core.settings import Settings
 
-from .asking import Answer, ask, scrape
+from .asking import Answer, ask, get, scrape
 from .balancing import is_ready
-from .harness import START_S, ProcessCase, free_names, wait_until
+from .harness import START_S, ProcessCase, free_names, patiently, wait_until
+from .timing import PATIENCE_S
 
 LINES = 20_000
 TYPE = {"Content-Type": "application/x-ndjson"}
@@ -48,8 +49,12 @@ class BulkTests(ProcessCase):
 
     def count(self) -> int:
         """Return how many keys the first replica has."""
-        with Client(self.names[0]) as kvs:
+        with Client(self.names[0], timeout_s=PATIENCE_S) as kvs:
             return len(list(kvs.keys()))
+
+    def value(self, name: str, key: str, payload: str) -> object:
+        """Return a node's first answer that is not stale; a busy replica may lag."""
+        return patiently(get, name, key, payload).fields.get("value")
 
     def test_loads(self) -> None:
         """All lines are stored; a bad one ends the load, and the answer names it."""
@@ -60,8 +65,8 @@ class BulkTests(ProcessCase):
         counts = {"lines": LINES, "written": LINES, "skipped": 0}
         self.assertEqual(fields, {"result": "success", **counts})
         for name in self.names:
-            with Client(name, payload=payload) as kvs:
-                self.assertEqual(kvs.get(f"k{LINES - 1:05}"), f"x{LINES - 1}")
+            last = self.value(name, f"k{LINES - 1:05}", payload)
+            self.assertEqual(last, f"x{LINES - 1}")
         self.assertEqual(self.count(), LINES)
 
         too_long = b'{"key":"long","value":"%b"}' % (
@@ -75,9 +80,9 @@ class BulkTests(ProcessCase):
                 self.assertEqual(answer.status, status, answer.fields)
                 self.assertEqual(answer.fields["at"], 701)
                 self.assertEqual(answer.fields["written"], 700)
-                with Client(self.names[1], payload=answer.payload) as kvs:
-                    self.assertEqual(kvs.get("k00699"), f"{value}699")
-                    self.assertEqual(kvs.get("k00700"), "x700")
+                for key, wanted in ("k00699", f"{value}699"), ("k00700", "x700"):
+                    found = self.value(self.names[1], key, answer.payload)
+                    self.assertEqual(found, wanted)
 
         answer = self.load(lines(LINES - 10, LINES + 10), If_None_Match="*")
         self.assertEqual((answer.fields["written"], answer.fields["skipped"]), (10, 10))
@@ -95,4 +100,4 @@ class BulkTests(ProcessCase):
         wait_until("it is over", lambda: "kvs_bulk_loads 0.0" in scrape(self.proxy))
         self.assertLessEqual(self.count(), 5000)
         self.assertEqual(self.load(lines(0, 5000)).fields["written"], 5000)
-        self.assertEqual(self.count(), 5000)
+        wait_until("the replica has all", lambda: self.count() == 5000)

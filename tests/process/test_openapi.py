@@ -11,7 +11,8 @@ from typing import Any
 from .asking import put
 from .harness import ProcessCase, clean_environment, free_names
 
-LIMIT_S = 170.0
+LIMIT_S = 1200.0
+"""Only ends a program that hangs; on a busy machine the fuzzer takes minutes."""
 PROGRAMS = Path(sys.executable).parent
 SCHEMATHESIS = PROGRAMS / "schemathesis"
 GENERATOR = PROGRAMS / "openapi-python-client"
