@@ -151,23 +151,30 @@ def quick(session: nox.Session) -> None:
     trial(session, "tests.unit", jobs=2)
 
 
-# The gate.  Its sessions run in this order; .ci/run runs two with "paired" at a time.
+# The gate.  Its sessions run in this order; those with "parallel" share the machine.
 
 
-@part("gate", "paired")
+@part("gate", "parallel")
 def types(session: nox.Session) -> None:
     """Check types, style and imports."""
     lint(session)
     session.run(TOOLS / "mypy")
 
 
-@part("gate", "paired")
+@part("gate", "parallel")
 def image(session: nox.Session) -> None:
     """Build the image."""
     build_image(session)
 
 
-@part("gate", "paired")
+@part("gate", "parallel")
+def simulation(session: nox.Session) -> None:
+    """Simulate the same histories at every run."""
+    session.run(*SIMULATE, "--large", "--runs=10", "--seed=1")
+    session.run(*SIMULATE, "--small", "--runs=80", "--seed=1")
+
+
+@part("gate", "parallel")
 def project(session: nox.Session) -> None:
     """Run tests/project, and build the manual as a site; a warning is an error."""
     trial(session, "tests.project")
@@ -176,7 +183,7 @@ def project(session: nox.Session) -> None:
     session.log("the site begins at build/site/docs/index.html")
 
 
-@part("gate", "paired")
+@part("gate", "parallel")
 def manifests(session: nox.Session) -> None:
     """Check deploy/, compose.yaml and the GitHub workflows against their schemas."""
     add_to_path(session, install_packages(session, "deploy-tools", *DEPLOY_TOOLS))
@@ -198,13 +205,6 @@ def readme(session: nox.Session) -> None:
         with session.chdir(f"{place}/tree"):
             session.run("python3", ".ci/first_minutes.py")
             run_tests(session, "bash", "-c", line)
-
-
-@part("gate")
-def simulation(session: nox.Session) -> None:
-    """Simulate the same histories at every run."""
-    session.run(*SIMULATE, "--large", "--runs=20", "--seed=1")
-    session.run(*SIMULATE, "--small", "--runs=80", "--seed=1")
 
 
 @part("gate")
@@ -233,7 +233,7 @@ def properties(session: nox.Session) -> None:
 @part("nightly")
 def histories(session: nox.Session) -> None:
     """Simulate the histories that follow those of the gate."""
-    session.run(*SIMULATE, "--large", "--runs=280", "--seed=21")
+    session.run(*SIMULATE, "--large", "--runs=290", "--seed=11")
     session.run(*SIMULATE, "--small", "--runs=320", "--seed=81")
     session.run(*SIMULATE[:-1], "--links", "--runs=40", "--seed=1")
 
