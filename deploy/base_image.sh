@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Makes a base image for the Dockerfile, for machines that reach no registry of images:
-# Debian with CA certificates, and conda-forge's build of the Python that it names.
+# Makes a base image for the Dockerfile from Debian's packages, for machines that reach no
+# registry of images: the Python that it names, with venv, CA certificates, and little else.
 #
 #   deploy/base_image.sh [TAG]
 #   docker build --build-arg BASE=TAG -t twisted-kvs .
 #
-# Needs root, debootstrap, micromamba, tar and the engine.  An image that this script made
-# before from the same inputs is used again.  Environment:
+# Needs root, debootstrap, tar and the engine.  An image that this script made before from
+# the same inputs is used again.  Environment:
 #
 #   TAG's default       kvs-base
 #   SUITE               Debian's release, default trixie
@@ -19,11 +19,12 @@ tag=${1:-kvs-base}
 suite=${SUITE:-trixie}
 ca_bundle=${CA_BUNDLE:-}
 label=twisted-kvs.base
-python=$(grep -oP '^ARG BASE=python:\K[\d.]+' "$(dirname "$0")/../Dockerfile")
+# debootstrap fails if Debian's release has another Python.
+python=python$(grep -oP '^ARG BASE=python:\K[\d.]+' "$(dirname "$0")/../Dockerfile")
 
-for tool in debootstrap docker micromamba tar; do
+for tool in debootstrap docker tar; do
     command -v "$tool" >/dev/null || {
-        echo "base_image.sh: $tool is missing" >&2
+        echo "base_image.sh: $tool is missing: apt-get install debootstrap docker.io" >&2
         exit 1
     }
 done
@@ -50,18 +51,11 @@ root=$tmp/root
 # An interrupted debootstrap leaves file systems of the kernel mounted there.
 trap 'umount -q "$root"/{proc,sys} || true; rm -rf --one-file-system "$tmp"' EXIT
 
-debootstrap --variant=minbase --include=ca-certificates \
+debootstrap --variant=minbase --include="$python,python3,python3-venv,ca-certificates" \
     "$suite" "$root" ${mirror:+"$mirror"} >"$tmp/log" 2>&1 || {
     tail -n 20 "$tmp/log" "$root/debootstrap/debootstrap.log" >&2 || true
     exit 1
 }
-# Where the official image has it.
-micromamba create -qy --always-copy -p "$tmp/python" --relocate-prefix /usr/local \
-    -c conda-forge "python=$python"
-rm -r "$root/usr/local" "$tmp/python/conda-meta"
-mv "$tmp/python" "$root/usr/local"
-# Python finds its libraries by itself; they must not replace Debian's for other programs.
-rm "$root/etc/ld.so.conf.d/libc.conf"
 changes=(--change "LABEL $label=$inputs")
 if [ -n "$ca_bundle" ]; then
     install -m 644 "$ca_bundle" "$root/etc/ssl/certs/pip.pem"

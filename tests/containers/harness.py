@@ -17,6 +17,7 @@ from twisted.trial.unittest import FailTest, SynchronousTestCase
 from tests.process import asking
 from tests.process.balancing import is_ready
 from tests.process.harness import CONVERGE_S, FAULTS, wait_until
+from tests.process.timing import limit_s
 
 from .docker import (
     IMAGE,
@@ -85,7 +86,7 @@ class Container:
 
     def ready(self) -> None:
         """Wait until clients may ask it."""
-        wait_until(f"{self.name} is ready", lambda: is_ready(self.name), 20)
+        wait_until(f"{self.name} is ready", lambda: is_ready(self.name), limit_s(20))
 
     @property
     def log_text(self) -> str:

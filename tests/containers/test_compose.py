@@ -12,6 +12,7 @@ from pathlib import Path
 from tests.process.asking import ask, get, is_replica, put
 from tests.process.balancing import HAPROXY, is_ready
 from tests.process.harness import PROJECT, wait_until
+from tests.process.timing import limit_s
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.auth.client_tokens import encode_token
 
@@ -104,9 +105,9 @@ class ComposeTests(ContainerCase):
                 return False
             return ask(node, "GET", "/health/primary").status == 200
 
-        wait_until("clients reach the primary", is_led, 20)
+        wait_until("clients reach the primary", is_led, limit_s(20))
         self.compose("kill", f"kvs{reached().partition(':')[0][-1]}")
-        wait_until("they reach the next one", is_led, 30)
+        wait_until("they reach the next one", is_led, limit_s(30))
         self.compose("down", "--volumes")
 
     def test_files(self) -> None:
@@ -148,4 +149,4 @@ class ComposeTests(ContainerCase):
 
     def wait_ready(self) -> None:
         """Wait until clients may ask all."""
-        wait_until("all are ready", lambda: all(map(is_ready, self.names)), 20)
+        wait_until("all are ready", lambda: all(map(is_ready, self.names)), limit_s(20))

@@ -17,7 +17,16 @@ class CommandCase(ProcessCase):
 
     def kvs(self, *arguments: str, status: int = 0, text: bytes = b"") -> bytes:
         """Run a command; check its exit status and return what it prints."""
-        ended = subprocess.run(
+        ended = self.run_kvs(*arguments, text=text)
+        self.said = ended.stderr.decode()
+        self.assertEqual(ended.returncode, status, self.said)
+        return ended.stdout
+
+    def run_kvs(
+        self, *arguments: str, text: bytes = b""
+    ) -> subprocess.CompletedProcess[bytes]:
+        """Run a command, whatever its exit status."""
+        return subprocess.run(
             [sys.executable, "-m", "twisted_kvs", *arguments],
             env=clean_environment(self.environ),
             cwd=self.directory,
@@ -25,6 +34,3 @@ class CommandCase(ProcessCase):
             capture_output=True,
             check=False,
         )
-        self.said = ended.stderr.decode()
-        self.assertEqual(ended.returncode, status, self.said)
-        return ended.stdout
