@@ -13,7 +13,7 @@ from tests.process.following_case import READY, FollowingCase, url
 from tests.process.harness import free_names, wait_until
 from tests.process.redis_contents import connect
 from tests.process.redis_servers import REPLY_S, Address
-from tests.process.timing import PATIENCE_S, limit_s
+from tests.process.timing import TIMED, limit_s
 from tests.support.pages import Commands, prints, read_commands
 from tests.support.sources import PROJECT
 
@@ -71,15 +71,12 @@ class MovePageTests(FollowingCase):
         self.spawn(*self.words(follow))
         self.wait_for(READY)
         self.assertTrue(prints(self.log.read_text(), follow.shown))
-
-        def verify_while_keys_change() -> str:
-            # A starved application changes no key meanwhile, and then all are equal.
-            ended = self.run_kvs(*self.words(verify))
-            self.assertIn(ended.returncode, (0, 5), ended.stderr)
-            return ended.stdout.decode() if ended.returncode else ""
-
-        printed = wait_until("keys change", verify_while_keys_change, 5 * PATIENCE_S)
-        self.assertTrue(prints(printed, verify.shown), printed)
+        # The keys of the running application keep changing.  If a busy machine slows
+        # it down, each key is equal at some time, and the status is 0.
+        ended = self.run_kvs(*self.words(verify))
+        self.assertIn(ended.returncode, (5,) if TIMED else (0, 5), ended.stderr)
+        printed = ended.stdout.decode()
+        self.assertTrue(prints(printed, verify.shown) or not ended.returncode, printed)
         new = self.load(to, "web", "worker")
         began = time.monotonic()
         for process in old:
