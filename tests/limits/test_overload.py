@@ -14,6 +14,7 @@ from threading import Event, Thread
 
 from tests.process.asking import get, put, status
 from tests.process.harness import free_names, wait_until
+from tests.process.timing import limit_s
 from tests.worst.case import WorstCase
 from tests.worst.crowd import (
     OpenLoop,
@@ -257,7 +258,7 @@ class OverloadTests(WorstCase):
         self.assertGreater(heard.count(503), 0.1 * load.sent, "it was not too much")
         self.assertGreater(heard.count(200, 201), 0.3 * rate * LOAD_S)
         self.assertEqual((heard.broken, heard.without_retry_after), (0, 0))
-        self.assertLess(heard.slowest(200, 201, 503), 1.0 + BESIDE_S)
+        self.assertLess(heard.slowest(200, 201, 503), limit_s(1.0 + BESIDE_S))
         for part, seconds in REFUSED_S.items():
             self.assertLess(heard.percentile(part, 503), seconds, "not at once")
         self.assert_alive_and_told()
